@@ -1,4 +1,5 @@
-//! For MQTT and NATS: one connection's bytes, run by a whole server without sockets.
+//! The MQTT and NATS fuzz harness, which feeds one connection's input to a complete server without
+//! sockets.
 
 use hubbub_hub::{TurnContext, CloseReason, Hub, Now};
 use hubbub_server::access::AccessControl;
@@ -9,7 +10,9 @@ use hubbub_server::protocols::Protocols;
 use hubbub_server::services::Services;
 use std::sync::Arc;
 
-/// Sends the bytes twice, whole and in pieces. The second client finds the session and the retained messages of the first.
+/// Feeds `data` to the server on two connections: first whole, then in small chunks.
+///
+/// The second client sees the session and retained messages left by the first.
 pub fn fuzz_session(protocol: &str, data: &[u8]) {
     let services = Arc::<Services>::default();
     let cluster = ServerManager::new(
@@ -36,7 +39,7 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
         protocol.on_disconnect("the end", turn);
         hub.close(&client, CloseReason::ByClient("the end"), turn);
     }
-    // Persistent sessions and their server hold each other.
+    // Break the reference cycle between persistent sessions and the server, so that nothing leaks.
     let channels = hub
         .channels
         .list_from(std::ops::Bound::Unbounded, usize::MAX)

@@ -1,5 +1,4 @@
-//! What the fuzz targets share. For the native encodings: one connection's bytes, decoded whole and in pieces, with the
-//! same result, and every command that comes of them asked for its arguments.
+//! Harnesses shared by the fuzz targets.
 
 mod conversation;
 
@@ -9,12 +8,15 @@ use hubbub_shared::command::Command;
 use hubbub_shared::encoding::{Decoder, Encoding, Decoded};
 use hubbub_shared::limits::Limits;
 
-/// Limits that short inputs reach.
+/// Returns limits that are low enough for short inputs to reach.
 fn limits() -> Limits {
     Limits { max_line: 256, max_frame: 512, ..Limits::default() }
 }
 
-/// Runs one input through the decoder of an encoding. The first byte tells how the rest is cut.
+/// Fuzzes the decoder and parser of a native encoding.
+///
+/// Checks that decoding gives the same result whether the input arrives whole or in chunks, then
+/// reads the arguments of every parsed command. The first byte of `data` selects the chunk size.
 pub fn fuzz_decoder(encoding: Encoding, data: &[u8]) {
     let Some((&chunk_size, bytes)) = data.split_first() else { return };
     if bytes.first().is_none_or(|&first| Encoding::from_first_byte(first) != encoding) {
@@ -30,7 +32,7 @@ pub fn fuzz_decoder(encoding: Encoding, data: &[u8]) {
     }
 }
 
-/// The units, and `None` for the refusal that ends the stream.
+/// Returns the decoded units, followed by `None` if a fatal error ended the stream.
 fn decode(chunks: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
     let (mut decoder, mut buffer, mut units) = (Decoder::default(), Vec::new(), Vec::new());
     for chunk in chunks {
@@ -53,7 +55,7 @@ fn decode(chunks: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
     units
 }
 
-/// Reads every argument in every way.
+/// Reads every argument through every typed accessor.
 fn read_arguments(command: &Command<'_>) {
     for arg in command.spec.args {
         let _ = (

@@ -1,7 +1,10 @@
-//! What the membership costs and how fast it is, by the number of servers, on a simulated network
-//! with 1 % loss: gossip sent by each server while nothing changes, without and with a load from
-//! each every five seconds; until all know a new server; until all know that one died.
-//! `cargo bench -p hubbub-server --bench gossip [-- --json PATH]`.
+//! Measures the cost and convergence time of the membership protocol, on a simulated network with
+//! 1% packet loss.
+//!
+//! For each cluster size, reports the gossip traffic per server (idle, and with a load report every
+//! five seconds), and the time until all servers detect a join or a failure.
+//!
+//! Run with `cargo bench -p hubbub-server --bench gossip [-- --json PATH]`.
 
 #[path = "../tests/network/mod.rs"]
 mod network;
@@ -11,7 +14,8 @@ use network::fleet::{addr, SimCluster};
 use network::Conditions;
 use std::time::{Duration, Instant};
 
-/// Bytes of an Ethernet frame, IP and UDP around a packet are not counted; these would be 46.
+/// The results for one cluster size. Byte counts exclude the 46 bytes of Ethernet, IP and UDP
+/// overhead per packet.
 struct Row {
     servers: usize,
     quiet: (f64, f64),
@@ -25,7 +29,7 @@ fn network_conditions() -> Conditions {
     Conditions { delay: (Duration::from_micros(50), Duration::from_millis(5)), loss_per_10k: 100, duplicates_per_10k: 0 }
 }
 
-/// Bytes and packets that each server sends in a second.
+/// Returns the bytes and packets sent per server per second.
 fn measure_traffic(cluster: &mut SimCluster, seconds: u64, loads: bool) -> (f64, f64) {
     let sum = |cluster: &SimCluster| {
         let traffic = cluster.active_servers().into_iter().map(|s| cluster.membership(s).traffic());
@@ -34,7 +38,7 @@ fn measure_traffic(cluster: &mut SimCluster, seconds: u64, loads: bool) -> (f64,
     let before = sum(cluster);
     let servers = cluster.active_servers();
     for tick in 0..seconds * 10 {
-        // Each server tells its load every five seconds, and not all at the same time.
+        // Each server reports its load every five seconds, staggered.
         for server in servers.iter().filter(|s| loads && (**s as u64 + tick).is_multiple_of(50)) {
             cluster.with_membership(*server, |m, now| m.set_load(now, Load { clients: tick as u32, ..Load::default() }));
         }

@@ -1,5 +1,7 @@
-//! The parts of the hot path alone, without sockets: what each costs, and that it costs the same
-//! however large the hub is. `cargo bench -p hubbub-server --bench hot_path [-- NAME]`.
+//! Microbenchmarks of the hot path, without sockets. They show the cost of each stage, and that it
+//! does not grow with the size of the hub.
+//!
+//! Run with `cargo bench -p hubbub-server --bench hot_path [-- NAME]`.
 
 use divan::counter::{BytesCount, ItemsCount};
 use divan::{black_box, Bencher};
@@ -29,7 +31,7 @@ fn limits() -> Limits {
     Limits { max_queue: usize::MAX, ..Limits::default() }
 }
 
-/// One read's worth of publishes, as a client of an encoding sends them.
+/// Returns one read's worth of publish commands in the given encoding.
 fn input(encoding: Encoding) -> Vec<u8> {
     let json = format!(r#"{{"op":"publish","channel":"ops.builds","data":"{PAYLOAD}"}}"#);
     let unit = match encoding {
@@ -50,7 +52,7 @@ fn decode<'a>(bytes: &'a [u8], mut unit: impl FnMut(Encoding, &'a [u8])) {
     }
 }
 
-/// Finding the units and parsing each from its start.
+/// Splits the input into commands and parses each one in full.
 #[divan::bench(args = Encoding::ALL)]
 fn decode_and_parse(bencher: Bencher, encoding: Encoding) {
     let bytes = input(encoding);
@@ -62,7 +64,8 @@ fn decode_and_parse(bencher: Bencher, encoding: Encoding) {
     });
 }
 
-/// The same with what publishers to one channel profit from: the remembered head.
+/// Like `decode_and_parse`, but with the cached command prefix that speeds up repeated publishes to
+/// one channel.
 #[divan::bench(args = Encoding::ALL)]
 fn decode_with_head(bencher: Bencher, encoding: Encoding) {
     let bytes = input(encoding);
@@ -81,7 +84,7 @@ fn decode_with_head(bencher: Bencher, encoding: Encoding) {
     });
 }
 
-/// One message to bytes.
+/// Encodes one message.
 #[divan::bench(args = Encoding::ALL)]
 fn encode(bencher: Bencher, encoding: Encoding) {
     let payload = match encoding {
@@ -110,7 +113,7 @@ fn encode(bencher: Bencher, encoding: Encoding) {
     });
 }
 
-/// Takes out all that is queued, as if a socket had taken it.
+/// Discards everything queued, as if it had been written to a socket.
 fn drain(outbox: &Outbox) {
     let mut next = outbox.next_chunk(Default::default());
     while let NextWrite::Chunk(chunk) = next {
@@ -118,7 +121,7 @@ fn drain(outbox: &Outbox) {
     }
 }
 
-/// One small append to an outbox, and its way out.
+/// Appends one small block to an outbox and drains it.
 #[divan::bench]
 fn outbox_append(bencher: Bencher) {
     let (outbox, block, mut congested) =
@@ -157,7 +160,7 @@ impl Fixture {
             .expect("room for it");
     }
 
-    /// Publishes one message to a channel, and lets the outboxes be emptied.
+    /// Publishes `count` messages to a channel and drains the receivers' outboxes.
     fn publish(&self, channel: &str, count: usize) {
         let mut turn = TurnContext::new(self.now);
         let channel = self.channels.open(channel, self.now).expect("a channel");
@@ -171,7 +174,7 @@ impl Fixture {
     }
 }
 
-/// A publish to nobody, to one of so many channels in turn.
+/// Publishes without subscribers, rotating through `channels` channels.
 #[divan::bench(args = [1, 10_000, 1_000_000])]
 fn publish_with_channels(bencher: Bencher, channels: usize) {
     let fixture = Fixture::new();
@@ -184,8 +187,8 @@ fn publish_with_channels(bencher: Bencher, channels: usize) {
     });
 }
 
-/// A publish with so many wild patterns elsewhere in the tree, and with the look-up forced each
-/// time by a new channel.
+/// Publishes with `patterns` non-matching wildcard patterns in the trie. Each iteration uses a new
+/// channel to force a lookup.
 #[divan::bench(args = [0, 1_000, 100_000])]
 fn first_publish_with_patterns(bencher: Bencher, patterns: usize) {
     let fixture = Fixture::new();
@@ -203,8 +206,8 @@ fn first_publish_with_patterns(bencher: Bencher, patterns: usize) {
     });
 }
 
-/// A run of 100 messages to so many subscribers in memory: the cost of a delivery must not depend on
-/// how many there are.
+/// Delivers a batch of 100 messages to in-memory subscribers. The cost per delivery should not
+/// depend on their number.
 #[divan::bench(args = [10, 1_000, 100_000], sample_count = 20)]
 fn fan_out(bencher: Bencher, subscribers: usize) {
     const BATCH_LEN: usize = 100;
@@ -215,7 +218,8 @@ fn fan_out(bencher: Bencher, subscribers: usize) {
     bencher.counter(ItemsCount::new(BATCH_LEN * subscribers)).bench_local(|| fixture.publish("ops", BATCH_LEN));
 }
 
-/// One end's sealing half and the other end's opening half of a link.
+/// Performs a link handshake, and returns the sending half of one end and the receiving half of the
+/// other.
 fn link() -> (Encryptor, Decryptor) {
     let keys = KeyRing::new("bench", &["secret".to_owned()]);
     let addr = SocketAddr::from(([10, 0, 0, 1], 7412));
@@ -239,7 +243,7 @@ fn link() -> (Encryptor, Decryptor) {
     (session_a.encryptor, session_b.decryptor)
 }
 
-/// Sealing and opening what goes between two servers, in writes of so many bytes.
+/// Encrypts and decrypts link traffic in writes of `size` bytes.
 #[divan::bench(args = [1024, 16 * 1024, 64 * 1024])]
 fn seal_and_open_records(bencher: Bencher, size: usize) {
     let plaintext = vec![7; size];

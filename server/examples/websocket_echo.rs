@@ -1,5 +1,7 @@
-//! An echo server around the hub's WebSocket decoder and encoder, for the Autobahn test suite (`tests/clients/autobahn.py`).
-//! It prints its port, and serves until it is killed.
+//! An echo server built on the hub's WebSocket codec, for the Autobahn test suite
+//! (`tests/clients/autobahn.py`).
+//!
+//! Prints its port and runs until killed.
 
 use hubbub_server::net::websocket::{push_frame, push_pong, Decoder, Decoded};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -7,7 +9,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use tungstenite::handshake::derive_accept_key;
 use tungstenite::protocol::frame::coding::OpCode;
 
-/// The longest message, in bytes. The suite's longest has 16 MiB.
+/// Maximum message size in bytes. The suite's largest message is 16 MiB.
 const MAX_MESSAGE: usize = 16 << 20;
 
 fn main() -> io::Result<()> {
@@ -56,7 +58,7 @@ fn echo(mut socket: &TcpStream) -> io::Result<()> {
         socket.write_all(&out)?;
     }
 
-    // Like the hub, drain the input, so that a reset does not destroy the close frame.
+    // Drain the input, as the hub does, so that a TCP reset does not discard the close frame.
     socket.shutdown(Shutdown::Write)?;
     io::copy(&mut reader, &mut io::sink()).map(drop)
 }

@@ -1,5 +1,7 @@
-//! Checks that `hubbubd` runs. This file also makes `cargo test --workspace` build the binary, which the end-to-end
-//! tests run.
+//! Smoke tests for the `hubbubd` executable.
+//!
+//! This file also ensures that `cargo test --workspace` builds the executable, which the end-to-end
+//! tests need.
 
 use std::process::Command;
 

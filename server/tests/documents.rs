@@ -1,4 +1,4 @@
-//! The tables in `docs/` that come from the code. If one is out of date, this renews it:
+//! Checks that the generated tables in `docs/` are up to date. To regenerate them, run:
 //!
 //!     UPDATE_DOCS=1 cargo test -p hubbub-server --test documents
 
@@ -6,8 +6,8 @@ use hubbub_server::config::OPTIONS;
 use hubbub_shared::command::{Arg, ArgKind, RequiredAccess, Encodings, CommandSpec, COMMANDS};
 use std::path::Path;
 
-/// Compares the part of a document between `<!-- name -->` and `<!-- /name -->` with what it should be, or
-/// writes it.
+/// Asserts that the section of `document` between `<!-- name -->` and `<!-- /name -->` equals
+/// `expected`, or rewrites it if `UPDATE_DOCS` is set.
 fn check_section(document: &str, name: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(document);
     let text = std::fs::read_to_string(&path).expect("the document is there");
@@ -25,7 +25,7 @@ fn check_section(document: &str, name: &str, expected: &str) {
     std::fs::write(&path, format!("{before}{start}{expected}{end}{after}")).expect("the document is written");
 }
 
-/// A `|` would end the cell.
+/// Escapes `|` for use in a Markdown table cell.
 fn escape_cell(text: &str) -> String {
     text.replace('|', "\\|")
 }
@@ -57,7 +57,7 @@ fn format_argument(arg: &Arg) -> String {
     format!("`{}{}`", arg.name, if arg.required { "" } else { "?" })
 }
 
-/// With the `name=VALUE` arguments that the short form in `help` leaves out.
+/// Returns the command's text syntax, including the `name=VALUE` arguments that `help` omits.
 fn text_syntax(spec: &CommandSpec) -> String {
     let mut syntax = spec.usage_line();
     for arg in spec.args.iter().filter(|arg| arg.kind == ArgKind::Flag) {

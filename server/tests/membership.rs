@@ -1,4 +1,5 @@
-//! Membership on a simulated network: servers find each other, notice which ones die, and agree again after faults.
+//! Tests of the gossip membership protocol on a simulated network: discovery, failure detection and
+//! convergence.
 
 #![allow(clippy::unwrap_used)]
 
@@ -278,7 +279,8 @@ fn only_loopback_peers_are_accepted_without_secret() {
     assert_eq!(receiver.handle_packet(now, addr(1), &packet), Err(PacketError::NotLoopback));
     assert_eq!(receiver.handle_packet(now, "127.0.0.1:7001".parse().unwrap(), &packet), Ok(()));
     assert_eq!(receiver.live_count(), 1);
-    // A member that claims to be elsewhere is refused, although its packet comes from this machine.
+    // A member that advertises a remote address is rejected, even if its packet comes from
+    // loopback.
     let mut remote = Membership::new(Member { id: cluster.id(2), ..me }, no_secret(), now);
     remote.announce(now, "127.0.0.1:7002".parse().unwrap());
     let packet = next_packet(&mut remote);
@@ -342,7 +344,7 @@ fn simulation_is_deterministic() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// Correctly encrypted, so that the content reaches the decoder.
+    /// The packets are validly encrypted so that their content reaches the decoder.
     #[test]
     fn arbitrary_authenticated_payload_does_not_panic(
         bytes in prop::collection::vec(any::<u8>(), 0..1400),

@@ -1,4 +1,4 @@
-//! The panic policy, tested with a protocol that panics on request.
+//! Tests of the panic policy, using a protocol that panics on demand.
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)] // the server's runtime wrapper is private
 
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 static DISCONNECTS: AtomicUsize = AtomicUsize::new(0);
 static FAIL_START: AtomicBool = AtomicBool::new(false);
 
-/// Broadcasts a line, and then panics in the callback that the line names.
+/// A protocol that broadcasts each line and then panics in the callback that the line names.
 struct FaultyProtocol {
     server: Arc<Server>,
     client: Arc<Client>,
@@ -132,7 +132,7 @@ fn handler_panic_closes_only_its_own_connection() {
     }
 }
 
-/// Runs itself in a child process for each place of a panic.
+/// Re-executes this test in a child process for each panic location.
 #[test]
 fn only_background_panics_terminate_process() {
     const LOCATION_VAR: &str = "HUBBUB_TESTS_PANIC_IN";

@@ -1,4 +1,4 @@
-//! `hubbubd` as a process: its exit codes, files and output. Other tests cover what it sends to clients.
+//! Tests of `hubbubd` as a process: exit codes, files and output.
 #![allow(clippy::unwrap_used)]
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-/// Long enough for a busy machine. Only a failing test waits this long.
+/// Generous enough for a loaded machine; only failing tests wait this long.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn hubbubd(data_dir: &Path, args: &[&str]) -> Command {
@@ -26,7 +26,7 @@ fn run(data_dir: &Path, args: &[&str]) -> (Option<i32>, String, String) {
     (status.code(), String::from_utf8(stdout).unwrap(), String::from_utf8(stderr).unwrap())
 }
 
-/// A running hub. It is killed when the test ends.
+/// A running server, which is killed on drop.
 struct ServerProcess {
     child: Child,
     addr: SocketAddr,
@@ -48,7 +48,7 @@ impl ServerProcess {
             assert!(child.try_wait().unwrap().is_none(), "the hub ended at its start");
             assert!(Instant::now() < deadline, "the hub does not serve");
         };
-        // The file appears complete, so it can be read as soon as it exists.
+        // The ready file is written atomically, so it is complete as soon as it exists.
         let ready: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(ready["pid"], child.id());
         ServerProcess { child, addr: ready["client_addr"].as_str().unwrap().parse().unwrap() }
@@ -164,7 +164,7 @@ fn json_log_is_valid_and_flushed_on_exit() {
 fn server_survives_closed_stdout() {
     let dir = tempfile::tempdir().unwrap();
     let mut hub = ServerProcess::start(dir.path(), &["--log-level", "trace"]);
-    // As `hubbubd | head -1` does.
+    // Close the pipe after one line, like `hubbubd | head -1`.
     let mut first = String::new();
     BufReader::new(hub.child.stdout.take().unwrap()).read_line(&mut first).unwrap();
     assert!(first.ends_with('\n'));
@@ -177,7 +177,7 @@ fn server_survives_closed_stdout() {
 
 #[test]
 fn full_stdout_pipe_does_not_block_server() {
-    // More log lines than a pipe of 64 KiB holds, at one line or more per connection.
+    // Each connection logs at least one line, so this overflows a 64 KiB pipe.
     const CONNECTIONS: usize = 1_500;
     let dir = tempfile::tempdir().unwrap();
     let mut hub = ServerProcess::start(dir.path(), &["--log-level", "trace"]);
@@ -196,7 +196,7 @@ fn full_stdout_pipe_does_not_block_server() {
     assert!(hub.wait().success());
     let mut log = Vec::new();
     hub.child.stdout.take().unwrap().read_to_end(&mut log).unwrap();
-    // The kernel counts a pipe's size in pages, which lines do not fill exactly.
+    // The kernel allocates pipe buffers in pages, which log lines do not fill exactly.
     assert!(log.len() >= 48 << 10, "the pipe was not full, so nothing was tested: {} bytes", log.len());
 }
 
@@ -236,6 +236,6 @@ fn max_clients_defaults_from_fd_limit() {
     let mut command = Command::new("sh");
     let output = command.args(["-c", &script]).env("HUBBUB_DATA_DIR", dir.path()).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
-    // The soft limit of 100 was raised to the hard one of 256, less 64.
+    // The soft limit is raised to the hard limit of 256, of which 64 are reserved.
     assert!(text.lines().any(|l| l == "max-clients          192  (default)"), "{text}");
 }

@@ -1,10 +1,11 @@
-//! A protocol that the server does not know, built only on the public seams: its own framing, its own listener, a
-//! publisher and subscribers. If this file needs a change anywhere else, a seam is missing.
+//! Verifies that a new protocol can be built on the server's public API alone, with its own framing
+//! and listener.
 //!
-//! The protocol uses netstrings (`5:hello,`). Clients send `sub NUMBER PATTERN` and `pub CHANNEL TEXT`. They
-//! receive `msg NUMBER CHANNEL TEXT`, with the number of their subscription, and `no CODE`.
+//! The toy protocol uses netstrings (`5:hello,`). Clients send `sub NUMBER PATTERN` and
+//! `pub CHANNEL TEXT`. They receive `msg NUMBER CHANNEL TEXT`, where `NUMBER` identifies the
+//! subscription, and `no CODE` for errors.
 
-// In this test binary, because each one takes seconds to link.
+// These modules share this test binary because each additional binary takes seconds to link.
 #[path = "engine/stored_formats.rs"]
 mod stored_formats;
 #[path = "engine/toy_consumer.rs"]
@@ -107,7 +108,7 @@ impl Protocol for ToyProtocol {
     }
 }
 
-/// A server with two ports: one for this protocol, one for the native protocol.
+/// Starts a server and returns the addresses of its toy and native listeners.
 fn serve() -> [SocketAddr; 2] {
     let services = Arc::<Services>::default();
     let cluster = Arc::new(ServerManager::new(
@@ -133,7 +134,7 @@ fn serve() -> [SocketAddr; 2] {
     [toy, native].map(|port| {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
         let addr = listener.local_addr().expect("it listens");
-        #[allow(clippy::disallowed_methods)] // the server's own wrapper is private
+        #[allow(clippy::disallowed_methods)] // the server's runtime wrapper is private
         drop(async_std::task::spawn(listener.run(Arc::new(port), writer.clone())));
         addr
     })
@@ -170,7 +171,7 @@ fn custom_protocol_works_through_public_api() {
     let [mut ann, mut bob, mut script] = [toy; 3].map(Connection::open);
     ann.send("sub 7 builds.*");
     bob.send("sub 9 builds.512");
-    // Each waits for a message of its own: then the hub has processed its subscription.
+    // Receiving its own message proves that a client's subscription is active.
     for (client, number) in [(&mut ann, 7), (&mut bob, 9)] {
         client.send(&format!("pub builds.512 {number} is ready"));
         while client.recv() != format!("msg {number} builds.512 {number} is ready") {}
@@ -181,7 +182,7 @@ fn custom_protocol_works_through_public_api() {
     assert_eq!(next_message(&mut ann).as_deref(), Some("msg 7 builds.512 failed"));
     assert_eq!(next_message(&mut bob).as_deref(), Some("msg 9 builds.512 failed"));
 
-    // The same rules and channels apply as for all other clients.
+    // The toy protocol shares permissions and channels with all other protocols.
     script.send("pub $sys.client.opened forged");
     assert_eq!(script.recv(), "no not-allowed");
     let mut native_client = Connection::open(native).0;

@@ -1,12 +1,12 @@
-//! How a cluster of real `hubbubd` on this machine behaves: how soon those that start at once are one
-//! hub, how soon one more is, how soon it is told that one is gone, and what all of it costs at rest.
+//! Benchmarks a local cluster: formation time, join time, failure detection time, and idle
+//! overhead.
 //!
 //! ```text
 //! cargo bench -p hubbub-tests --bench cluster -- [OPTIONS]
 //! ```
 //!
-//! Every server has a client that hears of servers and of probes, read by a thread of its own, which
-//! notes when each line came. What cannot be heard is asked for every few milliseconds.
+//! Each server has a subscriber thread that timestamps membership events and probes. State without
+//! events is polled every few milliseconds.
 
 use anyhow::{bail, ensure, Context, Result};
 use clap::Parser;
@@ -22,47 +22,47 @@ use std::sync::mpsc::{channel, Receiver, Sender};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// How long anything may take before it counts as failed. Many times what was ever seen.
+/// The timeout of every wait, far above any observed time.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// How often servers are asked whom they know: what the times are exact to.
+/// The interval of membership polls, which is also the resolution of those measurements.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How often each server is given a probe until everybody has it. Rarer than servers are asked, since
-/// each goes to all of them.
+/// The interval between probes. Longer than the poll interval, because each probe fans out to all
+/// servers.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
-/// How long after it has formed a cluster counts as at rest.
+/// The time after formation at which a cluster counts as idle.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
-/// Servers of which one is killed or stopped, again and again.
+/// The cluster size for the failure detection benchmarks.
 const FAILURE_CLUSTER_SIZE: usize = 5;
 
-/// Measure how real clusters form, how they notice a loss, and what they cost at rest.
+/// Benchmark cluster formation, failure detection and idle overhead.
 #[derive(Parser)]
 #[command(name = "cluster", bin_name = "cargo bench -p hubbub-tests --bench cluster --")]
 struct Options {
-    /// How often each size is started.
+    /// Number of runs for each cluster size.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// The sizes, comma-separated.
+    /// Cluster sizes, comma-separated.
     #[arg(long, value_delimiter = ',', default_value = "5,20")]
     servers: Vec<usize>,
-    /// How often one of five servers is killed.
+    /// Number of times to kill one of five servers.
     #[arg(long, default_value_t = 50)]
     kills: usize,
-    /// How often one of five servers is stopped, so that it is silent.
+    /// Number of times to suspend one of five servers.
     #[arg(long, default_value_t = 20)]
     stops: usize,
-    /// Seconds for which a cluster at rest is watched.
+    /// Seconds for which to measure an idle cluster.
     #[arg(long, default_value_t = 10)]
     rest: u64,
-    /// Write everything measured as JSON.
+    /// Write all results to this JSON file.
     #[arg(long, value_name = "PATH")]
     json: Option<PathBuf>,
-    /// What `cargo bench` says.
+    /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` runs benchmarks too, without `--bench`: there is nothing to test here.
+    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
     if !std::env::args().any(|arg| arg == "--bench") {
         println!("cluster: run with cargo bench -p hubbub-tests --bench cluster");
         return ExitCode::SUCCESS;
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Times of one kind, in milliseconds.
+/// The samples of one metric.
 #[derive(Serialize)]
 struct Row {
     title: String,
@@ -135,7 +135,7 @@ fn measure(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// From the first start until all are one hub; what that costs at rest; and one more server.
+/// Measures the formation time, the idle overhead, and the time for one more server to join.
 fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Result<()> {
     let start = Instant::now();
     let mut cluster = BenchCluster::start(size)?;
@@ -163,16 +163,16 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
     Ok(())
 }
 
-/// How a server is lost.
+/// The way in which a server fails.
 #[derive(Clone, Copy, PartialEq)]
 enum Failure {
-    /// Its connections end.
+    /// `SIGKILL`, which closes its connections.
     Killed,
-    /// It is silent.
+    /// `SIGSTOP`, which leaves its connections open.
     Stopped,
 }
 
-/// Takes one server away again and again, and notes when each of the others tells of it.
+/// Repeatedly fails one server, and records when each peer reports it as down.
 fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table) -> Result<()> {
     if rounds == 0 {
         return Ok(());
@@ -219,21 +219,21 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
     Ok(())
 }
 
-/// Something that a client of one server heard.
+/// An event received by the subscriber on server `index`.
 struct Event {
     received_at: Instant,
     index: usize,
     object: Value,
 }
 
-/// What a server has used up so far.
+/// A server's cumulative resource usage.
 struct Usage {
     gossip_bytes: f64,
     link_bytes: f64,
     cpu_ms: f64,
 }
 
-/// The servers, by the seats that name them, which share a run folder.
+/// Servers that share a runtime directory, by index.
 struct BenchCluster {
     servers: BTreeMap<usize, Hub>,
     sender: Sender<Event>,
@@ -242,7 +242,8 @@ struct BenchCluster {
 }
 
 impl BenchCluster {
-    /// Starts so many at once. They serve when this returns, and need not have met.
+    /// Starts `size` servers concurrently. On return they accept clients, but may not be linked
+    /// yet.
     fn start(size: usize) -> Result<BenchCluster> {
         let (sender, events) = channel();
         let run_dir = tempfile::Builder::new().prefix("hubbub-run-").tempdir()?;
@@ -261,7 +262,7 @@ impl BenchCluster {
         Ok(cluster)
     }
 
-    /// Starts one more.
+    /// Starts an additional server.
     fn add(&mut self, index: usize) -> Result<()> {
         let builder = hub::builder().default_peer_timeout().name(&server_name(index)).run_dir(self.run_dir.path());
         self.register(index, builder.try_start().map_err(anyhow::Error::msg)?)
@@ -271,7 +272,7 @@ impl BenchCluster {
         let mut stream = TcpStream::connect(hub.addr())?;
         stream.write_all(b"{\"op\":\"subscribe\",\"channels\":[\"$sys.server.>\",\"probe\"]}\n")?;
         let sender = self.sender.clone();
-        // It ends with the server.
+        // The thread exits when the server does.
         std::thread::spawn(move || {
             for line in BufReader::new(stream).lines().map_while(Result::ok) {
                 let received_at = Instant::now();
@@ -289,7 +290,7 @@ impl BenchCluster {
         while self.events.try_recv().is_ok() {}
     }
 
-    /// Waits until each lists so many as alive.
+    /// Waits until every server lists `size` members as alive.
     fn wait_alive(&self, size: usize) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         for (index, hub) in &self.servers {
@@ -308,7 +309,7 @@ impl BenchCluster {
         Ok(())
     }
 
-    /// Waits until a message published on each has reached a subscriber on each.
+    /// Waits until a message from every server has reached a subscriber on every server.
     fn wait_linked(&self) -> Result<()> {
         self.discard_events();
         let mut publishers = Vec::new();
@@ -321,7 +322,7 @@ impl BenchCluster {
         while reached.len() < pair_count {
             ensure!(Instant::now() < deadline, "{} of {pair_count} pairs of servers are linked", reached.len());
             for (index, publisher) in &mut publishers {
-                // Only who has not reached all has to go on.
+                // Skip servers whose probe has already reached all subscribers.
                 if self.servers.keys().any(|to| !reached.contains(&(*index, *to))) {
                     writeln!(publisher, "{{\"op\":\"publish\",\"channel\":\"probe\",\"data\":{index}}}")?;
                 }
@@ -351,7 +352,7 @@ impl BenchCluster {
     }
 }
 
-/// A connection that asks.
+/// A JSON connection for polling a server.
 struct Connection {
     stream: TcpStream,
     lines: BufReader<TcpStream>,
@@ -365,7 +366,7 @@ impl Connection {
         Ok(Connection { stream, lines })
     }
 
-    /// The answer to a command without arguments.
+    /// Sends a command without arguments and returns the `ok` object of its reply.
     fn call(&mut self, op: &str) -> Result<Value> {
         writeln!(self.stream, "{{\"op\":\"{op}\",\"id\":1}}")?;
         loop {

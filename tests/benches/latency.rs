@@ -1,4 +1,4 @@
-//! The worst ping latency of a bystander on each protocol, beside the largest and hostile operations of each protocol.
+//! Measures the worst ping latency of a bystander on each protocol during each worst-case workload.
 //!
 //! Run it on an idle machine: `cargo build --release && cargo bench -p hubbub-tests --bench latency`.
 

@@ -1,13 +1,13 @@
-//! The headlines of the older systems, measured on the real `hubbubd` with the clients of `hubbub`:
-//! what their authors measured, in the way they did, beside their figures.
+//! Repeats the original benchmarks of the legacy systems against `hubbubd`, and prints the results
+//! next to the historical ones.
 //!
 //! ```text
 //! cargo bench -p hubbub-tests --bench legacy -- [OPTIONS]
 //! ```
 //!
-//! Times of the blob clients include the start of a process for each, as the old ones did. The figures of
-//! the old systems were measured on other machines, years ago; the blocking server of the points was
-//! started beside the hub, in the same run.
+//! As in the original, the blob clients' times include one process start each. The historical
+//! results come from other machines, years ago. The blocking points server runs alongside the hub,
+//! in the same run.
 
 use anyhow::{ensure, Context, Result};
 use clap::Parser;
@@ -19,32 +19,32 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::process::ExitCode;
 
-/// Measure the headlines of the older systems.
+/// Repeat the benchmarks of the legacy systems.
 #[derive(Parser)]
 #[command(name = "legacy", bin_name = "cargo bench -p hubbub-tests --bench legacy --")]
 struct Options {
-    /// How often everything is measured; the median and the worst are told.
+    /// Number of runs of each benchmark; the median and the worst are reported.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Headlines of which the name contains this.
+    /// Run only the benchmarks whose name contains this text.
     #[arg(long, default_value = "")]
     only: String,
-    /// What `cargo bench` says.
+    /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
-/// A headline: a command of `hubbub`, what of its answer is told, and what the old system had there.
+/// A `hubbub` command and the metrics to report from its JSON output.
 struct Benchmark {
     name: &'static str,
     protocol: &'static str,
     command: &'static [&'static str],
-    /// Whether the hub's workers have all that they can do meanwhile.
+    /// Whether the hub's worker pool is saturated during the run.
     saturated: bool,
     metrics: &'static [Metric],
 }
 
-/// One figure: what it is called, where it stands in the answer, its unit, and the old one.
+/// A reported value, with its JSON pointer into the output and the historical result.
 struct Metric {
     name: &'static str,
     pointer: &'static str,
@@ -121,12 +121,13 @@ const BENCHMARKS: &[Benchmark] = &[
     },
 ];
 
-/// Clients that ask for the largest Fibonacci number, and how often each: some tens of milliseconds a piece.
+/// The number of clients that request the largest Fibonacci number. Each request takes tens of
+/// milliseconds.
 const ATTACKERS: usize = 4;
 const REQUESTS_PER_ATTACKER: usize = 300;
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` runs benchmarks too, without `--bench`: there is nothing to test here.
+    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
     if !std::env::args().any(|arg| arg == "--bench") {
         println!("legacy: run with cargo bench -p hubbub-tests --bench legacy");
         return ExitCode::SUCCESS;
@@ -175,7 +176,7 @@ impl Benchmark {
     }
 }
 
-/// Gives the workers more than they can do, until the connections are dropped.
+/// Saturates the worker pool until the returned connections are dropped.
 fn saturate(hub: &Hub) -> Result<Vec<TcpStream>> {
     let request =
         "{\"op\":\"request\",\"id\":1,\"service\":\"fibonacci\",\"data\":1000000,\"timeout_ms\":600000}\n";
@@ -197,7 +198,6 @@ impl Metric {
         let mut values = values.with_context(|| format!("no number at {} in {}", self.pointer, rounds[0]))?;
         values.sort_unstable_by(f64::total_cmp);
         let Metric { name, unit, historical, .. } = self;
-        // Of what should be many, the worst is the least.
         let higher_is_better = name.contains("a second") || name.starts_with("served");
         let worst = if higher_is_better { values.first() } else { values.last() }.copied().unwrap_or(f64::NAN);
         let show = |value: f64| match *unit {

@@ -1,4 +1,4 @@
-//! Finds the binaries under test. They are next to the test executables, in `target/<profile>`.
+//! Locates the binaries under test in `target/<profile>`, and builds them if they are missing.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,13 +6,14 @@ use std::sync::Mutex;
 
 static BUILD_LOCK: Mutex<()> = Mutex::new(());
 
-/// The path of `hubbubd`. The variable selects another build, such as a release.
+/// Returns the path of `hubbubd`. Set `HUBBUB_TESTS_HUBBUBD` to test another build, such as a
+/// release.
 pub fn hubbubd() -> PathBuf {
     let custom = std::env::var_os("HUBBUB_TESTS_HUBBUBD").map(PathBuf::from);
     custom.unwrap_or_else(|| find("hubbubd", &["--package", "hubbub-server"]))
 }
 
-/// The path of `hubbub`.
+/// Returns the path of `hubbub`.
 pub fn hubbub() -> PathBuf {
     find("hubbub", &["--package", "hubbub-client"])
 }

@@ -1,9 +1,9 @@
-//! Clients of MQTT and NATS that do only what a test tells them, packet by packet.
+//! Minimal MQTT and NATS clients that give tests control over every packet.
 
 use crate::{Hub, Socket};
 use serde_json::{json, Value};
 
-/// An MQTT packet.
+/// Encodes an MQTT packet from its first byte and the parts of its body.
 pub fn packet(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     let (body, mut out) = (parts.concat(), vec![kind]);
     let mut length = body.len();
@@ -15,30 +15,30 @@ pub fn packet(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
     [out, body].concat()
 }
 
-/// A string of MQTT.
+/// Encodes a length-prefixed MQTT string.
 pub fn text(text: &str) -> Vec<u8> {
     [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
 }
 
-/// What a client of MQTT 5 says first.
+/// The fields of an MQTT 5 `CONNECT` packet.
 #[derive(Clone, Copy, Default)]
 pub struct Connect<'a> {
-    /// Its client id.
+    /// The client identifier.
     pub id: &'a str,
-    /// For how many seconds its session stays. With 0, it starts clean.
+    /// The session expiry interval in seconds. Zero also sets Clean Start.
     pub expiry_s: u8,
-    /// Its keep-alive.
+    /// The keep-alive interval in seconds.
     pub keep_alive_s: u8,
-    /// More properties.
+    /// Additional encoded properties.
     pub properties: &'a [u8],
-    /// The topic of its will, and the delay in seconds.
+    /// The will's topic and its delay in seconds.
     pub will: Option<(&'a str, u8)>,
-    /// Its token.
+    /// The access token, sent as the password.
     pub token: &'a str,
 }
 
 impl Connect<'_> {
-    /// Connects to the client port.
+    /// Connects to the hub's client listener and waits for `CONNACK`.
     pub fn connect(self, hub: &Hub) -> Mqtt {
         let flags = 0x40 | u8::from(self.expiry_s == 0) << 1 | u8::from(self.will.is_some()) << 2;
         let head =
@@ -63,29 +63,28 @@ impl Connect<'_> {
     }
 }
 
-/// A client of MQTT 5.
+/// An MQTT 5 client.
 pub struct Mqtt {
-    /// Its connection.
     pub socket: Socket,
-    /// Whether its session was there before.
+    /// The Session Present flag of `CONNACK`.
     pub session_present: bool,
     /// The reason code of `CONNACK`.
     pub code: u8,
 }
 
-/// A message that it has received.
+/// A received `PUBLISH` packet.
 #[derive(Debug, PartialEq)]
 pub struct Message {
     /// The topic, a space, and the payload.
     pub text: String,
-    /// The flags: 8 for a repetition, twice the QoS, and 1 for a retained one.
+    /// The fixed header flags: DUP (bit 3), QoS (bits 2 and 1) and RETAIN (bit 0).
     pub flags: u8,
-    /// The packet id.
+    /// The packet identifier, or zero for QoS 0.
     pub packet_id: [u8; 2],
 }
 
 impl Mqtt {
-    /// The body of the next packet, which must begin with this byte.
+    /// Reads a packet and returns its body. Panics unless its first byte is `kind`.
     #[track_caller]
     pub fn expect(&mut self, kind: u8) -> Vec<u8> {
         let (actual, body) = self.packet();
@@ -93,7 +92,7 @@ impl Mqtt {
         body
     }
 
-    /// The first byte and the body of the next packet.
+    /// Reads a packet and returns its first byte and its body.
     pub fn packet(&mut self) -> (u8, Vec<u8>) {
         let (kind, mut length) = (self.socket.bytes(1)[0], 0);
         for shift in [0, 7, 14, 21] {
@@ -131,7 +130,7 @@ impl Mqtt {
         self.expect(0x40).get(2).copied().unwrap_or(0)
     }
 
-    /// The next message. It is not acknowledged.
+    /// Reads a message without acknowledging it.
     #[track_caller]
     pub fn message(&mut self) -> Message {
         let (kind, body) = self.packet();
@@ -142,7 +141,7 @@ impl Mqtt {
         Message { text, flags: kind & 0x0f, packet_id }
     }
 
-    /// The text of the next message, which is acknowledged if it has QoS 1.
+    /// Reads a message, acknowledges it if it has QoS 1, and returns its [text](Message::text).
     #[track_caller]
     pub fn receive_and_ack(&mut self) -> String {
         let message = self.message();
@@ -152,30 +151,30 @@ impl Mqtt {
         message.text
     }
 
-    /// Checks that the answer to a ping comes next.
+    /// Asserts that no packets are pending, by checking that `PINGRESP` directly follows a
+    /// `PINGREQ`.
     #[track_caller]
     pub fn assert_no_packets(&mut self) {
         self.socket.send([0xc0, 0]);
         self.expect(0xd0);
     }
 
-    /// Says goodbye, and waits until the hub has closed the connection.
+    /// Sends `DISCONNECT` and waits for the hub to close the connection.
     pub fn disconnect(mut self) {
         self.socket.send([0xe0, 0]);
         self.socket.read_to_end();
     }
 }
 
-/// A client of NATS.
+/// A NATS client.
 pub struct Nats {
-    /// Its connection.
     pub socket: Socket,
-    /// What the server said first.
+    /// The most recently read `INFO` object.
     pub info: Value,
 }
 
 impl Nats {
-    /// Connects, with a token unless that is empty.
+    /// Connects and sends `CONNECT`. An empty `token` connects anonymously.
     pub fn connect(hub: &Hub, token: &str) -> Nats {
         let mut nats = Nats { socket: Socket::connect(hub.port("nats")), info: Value::Null };
         nats.next_info();
@@ -184,13 +183,14 @@ impl Nats {
         nats
     }
 
-    /// Reads an `INFO`.
+    /// Reads an `INFO` line.
     pub fn next_info(&mut self) -> &Value {
         self.info = serde_json::from_str(&self.socket.expect_line()["INFO".len()..]).expect("it is JSON");
         &self.info
     }
 
-    /// Sends lines and a ping, and returns the lines before its answer. Both are separated by `|`.
+    /// Sends `lines` followed by `PING`, and returns the lines received before `PONG`. In both
+    /// directions, `|` stands for CRLF.
     pub fn exchange(&mut self, lines: &str) -> String {
         let separator = if lines.is_empty() { "" } else { "|" };
         self.socket.send(format!("{lines}{separator}PING|").replace('|', "\r\n"));
@@ -198,7 +198,7 @@ impl Nats {
         lines.take_while(|line| line != "PONG").collect::<Vec<_>>().join("|")
     }
 
-    /// The next lines, separated by `|`.
+    /// Reads `count` lines and joins them with `|`.
     pub fn lines(&mut self, count: usize) -> String {
         (0..count).map(|_| self.socket.expect_line().trim_end().to_owned()).collect::<Vec<_>>().join("|")
     }

@@ -1,5 +1,7 @@
-//! A healthy client that shares the hub with an attack. It publishes steadily, receives its own messages, and
-//! records losses and [stalls](crate::process::Process::stall).
+//! A well-behaved client that runs during an attack on the hub.
+//!
+//! It publishes at a steady rate, and checks for lost messages and long
+//! [stalls](crate::process::Process::stall).
 
 use crate::hub::Hub;
 use hubbub_shared::Encoding;
@@ -8,20 +10,19 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Messages per second.
 const MESSAGES_PER_SECOND: u32 = 20;
-/// The longest stall of a message. On a quiet machine the worst attack costs half a second in a debug
-/// build, and a tenth of that in a release build.
+/// The longest acceptable stall. On an idle machine, the worst attack causes 500 ms in a debug
+/// build and 50 ms in a release build.
 const MAX_STALL: Duration = Duration::from_secs(5);
 
-/// A running canary.
+/// A publisher and a subscriber running on a background thread.
 pub struct Canary {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<Vec<Duration>>>,
 }
 
 impl Canary {
-    /// Connects two clients, and starts to send messages from one to the other.
+    /// Connects both clients and starts publishing.
     pub fn start(hub: &Hub) -> Canary {
         let mut subscriber = hub.client(Encoding::Json);
         let mut publisher = hub.client(Encoding::Json);
@@ -47,7 +48,7 @@ impl Canary {
         Canary { stop, thread: Some(std::thread::spawn(run)) }
     }
 
-    /// Stops the canary, and checks that it lost no message and never waited long.
+    /// Stops the canary and asserts that no message was lost or stalled for too long.
     pub fn assert_healthy(mut self) -> CanaryReport {
         let mut stalls = self.stop_and_join().unwrap_or_else(|_| panic!("the canary failed"));
         stalls.sort_unstable();
@@ -65,12 +66,11 @@ impl Canary {
     }
 }
 
-/// The results of a canary.
+/// Statistics of a finished canary.
 #[derive(Debug)]
 pub struct CanaryReport {
-    /// Messages delivered.
+    /// The number of messages delivered.
     pub messages: usize,
-    /// The longest stall.
     pub max_stall: Duration,
 }
 

@@ -1,5 +1,7 @@
-//! A client in any encoding. Tests send commands as lines of text, and get replies and events as the lines that a
-//! text client would see, plus the JSON if there is any.
+//! A blocking client for the native protocol, in any encoding.
+//!
+//! Tests write commands in the text syntax. Replies and events are rendered as the lines that a
+//! text client would receive, along with the original JSON if there is any.
 
 use crate::socket::Socket;
 use crate::wire::{parse_error, FrameCodec, Received, JsonCodec, TextCodec, Codec};
@@ -9,7 +11,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// A connection that uses one of the encodings.
+/// A native protocol connection.
 pub struct Client {
     encoding: Encoding,
     codec: Box<dyn Codec>,
@@ -17,10 +19,10 @@ pub struct Client {
     events: VecDeque<Event>,
 }
 
-/// An event.
+/// An event pushed by the hub.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Event {
-    /// The line that a text client would get.
+    /// The event as a text client would receive it.
     pub line: String,
     /// The JSON object; null for a text client.
     pub json: Value,
@@ -35,12 +37,12 @@ pub struct Reply {
 }
 
 impl Client {
-    /// Connects.
+    /// Connects to `addr`. Panics on failure.
     pub fn connect(addr: SocketAddr, encoding: Encoding) -> Client {
         Client::from_socket(Socket::connect(addr), encoding)
     }
 
-    /// Uses an existing connection with an encoding.
+    /// Wraps an existing connection.
     pub fn from_socket(socket: Socket, encoding: Encoding) -> Client {
         let codec: Box<dyn Codec> = match encoding {
             Encoding::Text => Box::new(TextCodec::default()),
@@ -50,42 +52,40 @@ impl Client {
         Client { encoding, codec, socket, events: VecDeque::new() }
     }
 
-    /// Its encoding.
     pub fn encoding(&self) -> Encoding {
         self.encoding
     }
 
-    /// The underlying connection.
     pub fn socket(&mut self) -> &mut Socket {
         &mut self.socket
     }
 
-    /// Sends a command, and does not wait for the reply.
+    /// Sends a command without waiting for the reply.
     pub fn send(&mut self, line: &str) {
         let bytes = self.codec.encode_line(line);
         self.socket.send(bytes);
     }
 
-    /// Sends a command that only JSON can express, and does not wait for the reply.
+    /// Sends a command given as a JSON object, without waiting for the reply.
     pub fn send_json(&mut self, command: Value) {
         let bytes = self.codec.encode_object(command);
         self.socket.send(bytes);
     }
 
-    /// Sends a command, and waits for the reply. Earlier events are kept.
+    /// Sends a command and waits for the reply. Events that arrive first are buffered.
     pub fn call(&mut self, line: &str) -> Reply {
         self.send(line);
         self.reply(line)
     }
 
-    /// Sends a command that only JSON can express, and waits for the reply.
+    /// Like [`Client::call`], for a command given as a JSON object.
     pub fn call_json(&mut self, command: Value) -> Reply {
         let request = command.to_string();
         self.send_json(command);
         self.reply(&request)
     }
 
-    /// The next reply. Earlier events are kept.
+    /// Waits for the next reply, buffering events. `request` is used only in panic messages.
     pub fn reply(&mut self, request: &str) -> Reply {
         loop {
             match self.receive() {
@@ -96,12 +96,12 @@ impl Client {
         }
     }
 
-    /// The next event. It must come before any reply.
+    /// Returns the next event. Panics if a reply arrives first or the connection closes.
     pub fn event(&mut self) -> Event {
         self.next_event().expect("the hub closed the connection; expected an event")
     }
 
-    /// The next event; `None` at the end of the stream.
+    /// Returns the next event, or `None` at the end of the stream.
     pub fn next_event(&mut self) -> Option<Event> {
         if let Some(event) = self.events.pop_front() {
             return Some(event);
@@ -112,8 +112,10 @@ impl Client {
         }
     }
 
-    /// The next message of a JSON or frame client. Skips notices, whose number and position depend on timing
-    /// once a server has been paused, killed, or slow to link.
+    /// Returns the next message of a JSON or frame client.
+    ///
+    /// Skips notices, whose number and position depend on timing once a server has been paused,
+    /// killed, or slow to link.
     pub fn message(&mut self) -> Event {
         loop {
             let event = self.event();
@@ -124,26 +126,28 @@ impl Client {
         }
     }
 
-    /// The line of the next event.
+    /// Returns the next event as a text line.
     pub fn line(&mut self) -> String {
         self.event().line
     }
 
-    /// Checks that no other events were sent. Everything that the hub has queued for this client before the call
-    /// arrives before the reply to a ping.
+    /// Asserts that no events are pending.
+    ///
+    /// A ping acts as the barrier: its reply follows all events that were queued before it.
     pub fn assert_no_events(&mut self) {
         self.call("ping").ok();
         assert!(self.events.is_empty(), "the hub sent unexpected events: {:?}", self.events);
     }
 
-    /// All events sent before the call.
+    /// Returns all events that the hub queued for this client before the call.
     pub fn drain_events(&mut self) -> Vec<Event> {
         self.call("ping").ok();
         self.events.drain(..).collect()
     }
 
-    /// Checks that the hub sends a closing event with this code and then closes the connection. Earlier events are
-    /// ignored. Returns the message.
+    /// Asserts that the hub sends a `closing` event with `code` and then closes the connection.
+    ///
+    /// Skips earlier events, and returns the message of the `closing` event.
     pub fn expect_close(&mut self, code: &str) -> String {
         let prefix = format!("* closing: {code}: ");
         let mut message = None;
@@ -159,7 +163,7 @@ impl Client {
         }
     }
 
-    /// A value that the hub knows about this client: a row of `whoami`, in any encoding.
+    /// Returns the field `key` of the reply to `whoami`, in any encoding.
     pub fn whoami(&mut self, key: &str) -> String {
         let reply = self.call("whoami");
         reply.ok();
@@ -167,7 +171,7 @@ impl Client {
         fields.get(key).unwrap_or_else(|| panic!("whoami has no {key}: {fields:?}")).clone()
     }
 
-    /// Sets how long a reply may take.
+    /// Sets the read timeout for replies and events.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.socket.timeout = timeout;
     }
@@ -181,19 +185,19 @@ impl Client {
 }
 
 impl Event {
-    /// Whether it is a message. Always false for a text client.
+    /// Returns `true` if the event is a message. Always `false` for a text client.
     pub fn is_message(&self) -> bool {
         self.json["event"] == "message"
     }
 
-    /// A member of the object.
+    /// Returns a member of the JSON object. Panics if it is missing.
     pub fn get(&self, key: &str) -> &Value {
         self.json.get(key).unwrap_or_else(|| panic!("no {key} in {}", self.json))
     }
 }
 
 impl Reply {
-    /// The text after `ok` in the last line. Panics if the command was refused.
+    /// Returns the text after `ok` in the status line. Panics if the command failed.
     #[track_caller]
     pub fn ok(&self) -> &str {
         let status = self.status_line();
@@ -201,35 +205,35 @@ impl Reply {
         status.strip_prefix("ok").unwrap_or_default().trim_start()
     }
 
-    /// The rows before the last line.
+    /// Returns the lines before the status line.
     pub fn rows(&self) -> &[String] {
         &self.lines[..self.lines.len() - 1]
     }
 
-    /// All lines.
+    /// Returns all lines, including the status line.
     pub fn lines(&self) -> &[String] {
         &self.lines
     }
 
-    /// The `ok` object of a JSON or frame client.
+    /// Returns the `ok` object of a JSON or frame reply. Panics if the command failed.
     #[track_caller]
     pub fn json(&self) -> &Value {
         self.ok();
         self.json.get("ok").unwrap_or_else(|| panic!("{:?} got the reply {:?}", self.request, self.lines))
     }
 
-    /// The whole object of a JSON or frame client.
+    /// Returns the complete object of a JSON or frame reply.
     pub fn raw_json(&self) -> &Value {
         &self.json
     }
 
-    /// The code of the refusal. Panics if the command succeeded.
+    /// Returns the error code. Panics if the command succeeded.
     #[track_caller]
     pub fn code(&self) -> &'static str {
         self.error().0
     }
 
-    /// The code and the message of the refusal. Panics if the command succeeded.
+    /// Returns the error code and message. Panics if the command succeeded.
     #[track_caller]
     pub fn error(&self) -> (&'static str, String) {
         let status = self.status_line();

@@ -1,11 +1,12 @@
-//! A wall clock for hubs that a test can set while they run, through libfaketime. Their monotonic clock stays real.
+//! An adjustable wall clock for running hubs, based on libfaketime. The monotonic clock is
+//! unaffected.
 
 use crate::hub::Builder;
 use crate::prerequisite;
 use std::fs;
 use std::path::PathBuf;
 
-/// A clock that starts at the real time.
+/// A fake wall clock that initially matches real time.
 pub struct Clock {
     library: PathBuf,
     dir: tempfile::TempDir,
@@ -27,7 +28,7 @@ impl Clock {
         Some(clock)
     }
 
-    /// Makes a hub use this clock.
+    /// Configures a hub to use this clock.
     pub fn apply(&self, hub: Builder) -> Builder {
         hub.env("LD_PRELOAD", &self.library.to_string_lossy())
             .env("FAKETIME_TIMESTAMP_FILE", &self.dir.path().join("offset").to_string_lossy())
@@ -36,7 +37,7 @@ impl Clock {
             .env("NO_FAKE_STAT", "1")
     }
 
-    /// Sets the clock ahead of the real time by so many seconds. Hubs follow within two seconds.
+    /// Sets the offset from real time. Hubs pick it up within two seconds.
     pub fn set_offset(&self, seconds: i64) {
         let next = self.dir.path().join("next");
         fs::write(&next, format!("{seconds:+}\n")).expect("the folder is writable");

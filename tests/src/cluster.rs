@@ -1,5 +1,4 @@
-//! Starts several real `hubbubd` that find each other through their own run folder, on free ports. Tests can kill,
-//! suspend, stop and restart them. Every wait has a deadline.
+//! Clusters of `hubbubd` processes that discover each other through a private runtime directory.
 
 use crate::hub::{self, Builder, Hub};
 use crate::wait;
@@ -11,26 +10,26 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// The names of a test's servers, in order.
+/// Server names, by index.
 pub const NAMES: [&str; 8] = ["alpha", "beta", "gamma", "delta", "epsilon", "zeta", "eta", "theta"];
 
 type Configure = dyn Fn(usize, Builder) -> Builder + Send + Sync;
 
-/// Servers that share a run folder. Those still running are killed on drop.
+/// Servers that share a runtime directory. They are killed on drop.
 pub struct Cluster {
-    // Field order matters: the servers must end before the folder is removed.
+    // Field order matters: the servers must exit before the directory is removed.
     hubs: Vec<Hub>,
     configure: Box<Configure>,
     dir: tempfile::TempDir,
 }
 
 impl Cluster {
-    /// Starts this many servers. They accept clients, but may not be linked yet.
+    /// Starts `count` servers. On return they accept clients, but may not be linked yet.
     pub fn start(count: usize) -> Cluster {
         Cluster::with(count, |_, builder| builder)
     }
 
-    /// The same, and waits until all are linked.
+    /// Starts `count` servers and waits until all are linked.
     pub fn joined(count: usize) -> Cluster {
         let cluster = Cluster::start(count);
         cluster.wait_joined();
@@ -44,8 +43,8 @@ impl Cluster {
         cluster
     }
 
-    /// Like [`Cluster::start`], with more settings for each server. `more` gets the server's number, and is called again at every
-    /// restart.
+    /// Like [`Cluster::start`], but passes each server's index and builder through `configure`,
+    /// also on every restart.
     pub fn with(count: usize, configure: impl Fn(usize, Builder) -> Builder + Send + Sync + 'static) -> Cluster {
         assert!(count <= NAMES.len(), "there are names for {}", NAMES.len());
         let dir = tempfile::Builder::new().prefix("hubbub-run-").tempdir();
@@ -55,38 +54,35 @@ impl Cluster {
         cluster
     }
 
-    /// One of the servers.
     pub fn hub(&self, index: usize) -> &Hub {
         &self.hubs[index]
     }
 
-    /// One of the servers, to stop it.
     pub fn hub_mut(&mut self, index: usize) -> &mut Hub {
         &mut self.hubs[index]
     }
 
-    /// All servers.
     pub fn hubs(&self) -> &[Hub] {
         &self.hubs
     }
 
-    /// A client of one of the servers.
+    /// Connects a client to server `index`.
     pub fn client(&self, index: usize, encoding: Encoding) -> Client {
         self.hubs[index].client(encoding)
     }
 
-    /// A client with a name.
+    /// Connects a client to server `index` and sets its name.
     pub fn named(&self, index: usize, encoding: Encoding, name: &str) -> Client {
         self.hubs[index].named(encoding, name)
     }
 
-    /// The client addresses of all servers, separated by commas, starting with this one's.
+    /// Returns the comma-separated client addresses of all servers, starting with server `first`.
     pub fn addrs(&self, first: usize) -> String {
         let order = (0..self.hubs.len()).map(|n| self.hubs[(first + n) % self.hubs.len()].addr().to_string());
         order.collect::<Vec<_>>().join(",")
     }
 
-    /// Builds one more server, which will find the others.
+    /// Returns a builder for an additional server of this cluster.
     pub fn builder(&self) -> Builder {
         // A unique cluster name isolates these servers from those of other tests.
         let name = self.dir.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
@@ -98,23 +94,24 @@ impl Cluster {
         self.hubs.push(hub);
     }
 
-    /// The folder through which they find each other.
+    /// Returns the runtime directory through which the servers discover each other.
     pub fn run_dir(&self) -> PathBuf {
         self.dir.path().join("run")
     }
 
-    /// A temporary folder that is removed with them.
+    /// Returns a temporary directory that is removed with the cluster.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// The configuration with which this server is started and restarted, with its own data folder.
+    /// Returns the builder that starts and restarts server `index`, which has its own data
+    /// directory.
     pub fn builder_for(&self, index: usize) -> Builder {
         let data = self.dir.path().join(format!("data-{}", NAMES[index]));
         (self.configure)(index, self.builder().name(NAMES[index]).data_dir(&data))
     }
 
-    /// Kills a server.
+    /// Kills a server with `SIGKILL` and waits for it to exit.
     pub fn kill(&mut self, index: usize) {
         self.hubs[index].process().signal(Signal::KILL);
         self.hubs[index].wait_exit();
@@ -125,24 +122,24 @@ impl Cluster {
         self.hubs[index].pause();
     }
 
-    /// Resumes a server.
+    /// Resumes a suspended server.
     pub fn resume(&self, index: usize) {
         self.hubs[index].process().resume();
     }
 
-    /// Stops a server as a service manager does, and checks that it exits successfully.
+    /// Stops a server with `SIGTERM` and asserts that it exits successfully.
     pub fn terminate(&mut self, index: usize) {
         self.hubs[index].terminate();
         let status = self.hubs[index].wait_exit();
         assert!(status.success(), "{} ended with {status}", NAMES[index]);
     }
 
-    /// Restarts a server that has ended: a new run with the same name, on other ports.
+    /// Restarts a stopped server with the same name, on new ports.
     pub fn restart(&mut self, index: usize) {
         self.hubs[index] = self.builder_for(index).start();
     }
 
-    /// The same, on the old ports.
+    /// Restarts a stopped server with the same name, on its previous ports.
     pub fn restart_in_place(&mut self, index: usize) {
         let ready = self.hubs[index].ready();
         let addr = |key: &str| ready[key].as_str().expect("the ready file names both addresses").to_owned();
@@ -150,12 +147,12 @@ impl Cluster {
         self.hubs[index] = builder.start();
     }
 
-    /// Waits until the running servers form one hub: each sees all others as alive, and gets answers from them.
+    /// Waits until the running servers have [converged](wait_converged).
     pub fn wait_joined(&self) {
         self.wait_joined_within(wait::DEFAULT_TIMEOUT);
     }
 
-    /// The same with a limit. Returns how long it took.
+    /// Like [`Cluster::wait_joined`], with a custom timeout. Returns the elapsed time.
     #[track_caller]
     pub fn wait_joined_within(&self, timeout: Duration) -> Duration {
         let running: Vec<&Hub> = self.hubs.iter().filter(|hub| hub.process().is_alive()).collect();
@@ -163,8 +160,8 @@ impl Cluster {
     }
 }
 
-/// Waits until these servers form one hub: each sees exactly the others as alive, and gets answers from them.
-/// Returns how long it took.
+/// Waits until each server reports exactly `hubs` as alive and gets responses from all of them.
+/// Returns the elapsed time.
 #[track_caller]
 pub fn wait_converged(hubs: &[&Hub], timeout: Duration) -> Duration {
     let started = Instant::now();
@@ -179,20 +176,20 @@ pub fn wait_converged(hubs: &[&Hub], timeout: Duration) -> Duration {
     started.elapsed()
 }
 
-/// The cluster as one server sees it.
+/// One server's view of the cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
-    /// Its name.
+    /// The name of the reporting server.
     pub name: String,
     /// The servers that are alive, sorted.
     pub alive: Vec<String>,
-    /// Other known servers, as `name state`.
+    /// The remaining known servers, each as `name state`.
     pub not_alive: Vec<String>,
-    /// The servers that did not answer.
+    /// The servers that did not respond to a cluster-wide query.
     pub missing: Vec<String>,
 }
 
-/// The cluster as the client's server sees it.
+/// Queries the membership view of the server that `client` is connected to.
 pub fn view(client: &mut Client) -> View {
     let servers = client.call("servers").json()["servers"].clone();
     let servers = servers.as_array().cloned().unwrap_or_default();
@@ -206,7 +203,7 @@ pub fn view(client: &mut Client) -> View {
     View { name, alive, not_alive, missing: missing(&client.call("clients").json()["missing"]) }
 }
 
-/// The names in the `missing` of a reply.
+/// Returns the server names in a reply's `missing` array.
 pub fn missing(value: &Value) -> Vec<String> {
     let names = value.as_array().map(Vec::as_slice).unwrap_or_default();
     names.iter().filter_map(Value::as_str).map(str::to_owned).collect()

@@ -1,28 +1,30 @@
-//! What a test's hub keeps its data in: a folder of its own, and for some a database that all hubs share. So one test runs
-//! against every kind of store.
+//! Persistent storage for a hub under test: a temporary data directory and, optionally, a
+//! PostgreSQL database.
+//!
+//! The abstraction lets one test run against every database backend.
 
 use crate::hub::{self, Builder};
 use crate::postgres::{self, Postgres};
 use hubbub_store::Database;
 use std::path::Path;
 
-/// The kinds of stores.
+/// A database backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Backend {
-    /// A file in the hub's data folder.
+    /// An SQLite file in the data directory.
     Sqlite,
-    /// A database for all hubs.
+    /// A database on the [shared](postgres::shared) PostgreSQL server.
     Postgres,
 }
 
-/// A place for data that survives its hub.
+/// A data directory and database that outlive the hubs started on them.
 pub struct Storage {
     dir: tempfile::TempDir,
     database: Option<(&'static Postgres, String)>,
 }
 
 impl Backend {
-    /// An empty disk. PostgreSQL is a [prerequisite](crate::prerequisite).
+    /// Creates empty storage. Returns `None` if the test is skipped because PostgreSQL is missing.
     pub fn storage(self) -> Option<Storage> {
         let dir = tempfile::tempdir().expect("a temporary folder can be made");
         let database = match self {
@@ -37,33 +39,33 @@ impl Backend {
 }
 
 impl Storage {
-    /// The data folder.
+    /// Returns the data directory.
     pub fn path(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Returns the address of the database, if it is PostgreSQL.
+    /// Returns the database URL if the backend is PostgreSQL.
     pub fn postgres_url(&self) -> Option<&str> {
         self.database.as_ref().map(|(_, url)| url.as_str())
     }
 
-    /// An empty one of the same kind.
+    /// Creates empty storage with the same backend.
     pub fn new_like(&self) -> Storage {
         let backend = if self.database.is_some() { Backend::Postgres } else { Backend::Sqlite };
         backend.storage().expect("this machine has that store")
     }
 
-    /// A hub with this disk.
+    /// Returns a builder for a server named `alpha` that uses this storage.
     pub fn hub(&self) -> Builder {
         self.hub_named("alpha")
     }
 
-    /// A hub with this disk and another name.
+    /// Returns a builder for a server named `name` that uses this storage.
     pub fn hub_named(&self, name: &str) -> Builder {
         self.with_store(hub::builder().name(name).data_dir(self.path()))
     }
 
-    /// Adds the option that selects this database, if it is not in the data folder.
+    /// Adds `--store` to `builder` if the backend is PostgreSQL.
     pub fn with_store(&self, builder: Builder) -> Builder {
         match &self.database {
             Some((_, url)) => builder.args(["--store", url]),
@@ -71,12 +73,13 @@ impl Storage {
         }
     }
 
-    /// The options with which the servers of a [`Cluster`](crate::Cluster) share a store of this kind.
+    /// Returns the arguments that make the servers of a [`Cluster`](crate::Cluster) share this
+    /// PostgreSQL database. Empty for SQLite.
     pub fn store_args(&self) -> Vec<String> {
         self.database.iter().flat_map(|(_, url)| ["--store".to_owned(), url.clone()]).collect()
     }
 
-    /// Opens the database as the server `name` would.
+    /// Opens the database directly, as the server `name` would.
     pub fn open(&self, name: &str) -> Box<dyn Database> {
         match &self.database {
             Some((_, url)) => {
@@ -87,7 +90,9 @@ impl Storage {
         }
     }
 
-    /// The rows that a statement finds, their columns separated by `|`. It may read the view `history` and the tables.
+    /// Executes a statement and returns its rows, with columns separated by `|`.
+    ///
+    /// The statement may use the tables and the `history` view.
     pub fn sql(&self, sql: &str) -> Vec<String> {
         if let Some((server, url)) = &self.database {
             let output = server.sql(url, &format!("SET search_path = hubbub; {sql}"));
@@ -115,7 +120,7 @@ impl Storage {
     }
 }
 
-/// Makes one test per kind of store from a function that takes a [`Storage`].
+/// Generates one test per backend from each function that takes a [`Storage`].
 #[macro_export]
 macro_rules! on_every_store {
     ($($name:ident),* $(,)?) => {

@@ -1,35 +1,33 @@
-//! HTTP requests to a hub, byte by byte as a client would send them.
+//! A minimal HTTP/1.1 client that gives tests control over the raw request.
 
 use crate::hub::Hub;
 use crate::socket::Socket;
 use serde_json::Value;
 
-/// The response to a request.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Response {
-    /// The status.
     pub status: u32,
-    /// The headers as they were sent.
+    /// The status line and headers, one per line.
     pub head: String,
-    /// The body.
     pub body: String,
 }
 
 impl Response {
-    /// The body as JSON.
+    /// Parses the body as JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{e}: {self:?}"))
     }
 
-    /// The body of a request that succeeded, as JSON.
+    /// Asserts status 200 and parses the body as JSON.
     #[track_caller]
     pub fn ok(&self) -> Value {
         assert_eq!(self.status, 200, "{self:?}");
         self.json()
     }
 
-    /// The number of the error.
+    /// Returns the numeric error code in the body, and asserts that it matches the status.
     #[track_caller]
     pub fn code(&self) -> u64 {
         let code = self.json()["code"].as_u64().unwrap_or_default();
@@ -38,7 +36,7 @@ impl Response {
     }
 }
 
-/// Sends a request on a connection that stays, and reads its response.
+/// Sends a request on an existing connection and reads the response.
 pub fn request_on(socket: &mut Socket, method_and_path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
     let body = body.as_ref();
     let host = match headers.iter().any(|header| header.starts_with("Host:")) {
@@ -68,7 +66,8 @@ fn status(head: &str) -> u32 {
     head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status")
 }
 
-/// Reads the head of a response. If the body is chunked, the socket decodes it from here on.
+/// Reads the status line and headers. If the body is chunked, switches the socket to chunk
+/// decoding.
 pub fn head(socket: &mut Socket) -> String {
     let lines = std::iter::from_fn(|| socket.line()).take_while(|line| !line.trim().is_empty());
     let head = lines.fold(String::new(), |head, line| head + line.trim_end() + "\n");
@@ -79,12 +78,12 @@ pub fn head(socket: &mut Socket) -> String {
 }
 
 impl Hub {
-    /// Sends a request on a connection of its own.
+    /// Sends an HTTP request on a new connection.
     pub fn http(&self, method_and_path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
         request_on(&mut self.socket(), method_and_path, headers, body)
     }
 
-    /// Opens a stream. Returns the socket after the head of the response.
+    /// Opens a streaming `GET` request, and returns the socket positioned at the start of the body.
     pub fn stream(&self, path: &str, headers: &[&str]) -> Socket {
         let mut socket = self.socket();
         let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();

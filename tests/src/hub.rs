@@ -1,4 +1,4 @@
-//! Runs the real `hubbubd` with its own folder, on free ports, until the test ends.
+//! Runs `hubbubd` in a temporary directory, on reserved ports.
 
 use crate::client::Client;
 use crate::process::Process;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// The configuration of a hub.
+/// Configures and starts a [`Hub`].
 pub struct Builder {
     args: Vec<String>,
     env: Vec<(String, String)>,
@@ -26,7 +26,7 @@ pub struct Builder {
     dir: tempfile::TempDir,
 }
 
-/// A running hub. It is killed on drop.
+/// A running `hubbubd` process. It is killed on drop.
 pub struct Hub {
     child: Child,
     dir: tempfile::TempDir,
@@ -36,7 +36,7 @@ pub struct Hub {
     ready: Value,
 }
 
-/// The default configuration.
+/// Returns a builder with the default configuration.
 pub fn builder() -> Builder {
     let dir =
         tempfile::Builder::new().prefix("hubbub-test-").tempdir().expect("a temporary folder can be made");
@@ -68,13 +68,13 @@ impl Builder {
         self
     }
 
-    /// Listens on this address instead of a free port.
+    /// Sets the client address, instead of a reserved port.
     pub fn listen(mut self, addr: impl ToString) -> Self {
         self.listen = addr.to_string();
         self
     }
 
-    /// Listens for other servers on this address instead of a free port.
+    /// Sets the peer address, instead of a reserved port.
     pub fn peer_listen(mut self, addr: impl ToString) -> Self {
         self.peer_listen = addr.to_string();
         self
@@ -86,7 +86,8 @@ impl Builder {
         self
     }
 
-    /// Makes it a member of a cluster that shares no database.
+    /// Uses the in-memory store and a fixed cluster secret, for a cluster without a shared
+    /// database.
     pub fn live_only(self) -> Self {
         self.args(["--store", "memory"]).env("HUBBUB_CLUSTER_SECRET", "a secret of this cluster")
     }
@@ -96,19 +97,20 @@ impl Builder {
         self.args(["--name", name])
     }
 
-    /// Finds other servers through this run folder. By default there are none.
+    /// Sets the runtime directory, through which peers are discovered. The default is private to
+    /// this server.
     pub fn run_dir(mut self, path: &Path) -> Self {
         self.run_dir = Some(path.to_owned());
         self
     }
 
-    /// Sets the limit of open file descriptors.
+    /// Sets the limit on open file descriptors.
     pub fn descriptor_limit(mut self, limit: u32) -> Self {
         self.descriptor_limit = Some(limit);
         self
     }
 
-    /// Uses this data folder instead of a new one.
+    /// Sets the data directory. The default is a new temporary directory.
     pub fn data_dir(mut self, path: &Path) -> Self {
         self.data_dir = Some(path.to_owned());
         self
@@ -119,13 +121,13 @@ impl Builder {
         self.env("XDG_DATA_HOME", &home.to_string_lossy())
     }
 
-    /// Starts it through another program, which must exec it (`ip netns exec NAME`).
+    /// Launches the hub through a program that `exec`s it, such as `ip netns exec NAME`.
     pub fn wrapper<S: Into<String>>(mut self, program: impl IntoIterator<Item = S>) -> Self {
         self.wrapper = program.into_iter().map(Into::into).collect();
         self
     }
 
-    /// The folder with all files of this hub.
+    /// Returns the hub's temporary directory.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -150,7 +152,7 @@ impl Builder {
         Hub { child, data_dir, run_dir, addr, ready, dir: self.dir }
     }
 
-    /// The data folder and the run folder.
+    /// Returns the data directory and the runtime directory.
     fn dirs(&self) -> (PathBuf, PathBuf) {
         let or_default = |path: &Option<PathBuf>, name| path.clone().unwrap_or_else(|| self.dir.path().join(name));
         (or_default(&self.data_dir, "data"), or_default(&self.run_dir, "run"))
@@ -172,7 +174,7 @@ impl Builder {
         let mut child = command.spawn().unwrap_or_else(|e| panic!("starting hubbubd: {e}"));
         let ready = wait::within(wait::DEFAULT_TIMEOUT, || {
             if let Ok(text) = std::fs::read_to_string(&ready_file) {
-                // The file appears complete, so it must parse.
+                // The file is created atomically, so it is never partial.
                 return Some(Ok(serde_json::from_str::<Value>(&text).expect("the ready file is JSON")));
             }
             child.try_wait().expect("a child can be waited for").map(Err)
@@ -190,7 +192,8 @@ impl Builder {
         Ok((child, ready))
     }
 
-    /// `hubbubd` without arguments. Its output goes to files, and options from the environment are removed.
+    /// Returns a `hubbubd` command without arguments or inherited `HUBBUB_*` variables. Its output
+    /// is redirected to files.
     pub fn command(&self) -> Command {
         let mut command = match (self.descriptor_limit, self.wrapper.as_slice()) {
             (None, []) => Command::new(binaries::hubbubd()),
@@ -234,104 +237,103 @@ impl Hub {
         builder().args(args).start()
     }
 
-    /// Where clients connect.
+    /// Returns the address of the client listener.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Where other servers connect.
+    /// Returns the address of the peer listener.
     pub fn peer_addr(&self) -> SocketAddr {
         let addr = self.ready["peer_addr"].as_str().and_then(|addr| addr.parse().ok());
         addr.unwrap_or_else(|| panic!("the ready file names no peer_addr: {}", self.ready))
     }
 
-    /// The address of the port that a protocol has for itself.
+    /// Returns the address of a protocol's dedicated listener.
     pub fn port(&self, protocol: &str) -> SocketAddr {
         let addr = self.ready["ports"][protocol].as_str().and_then(|addr| addr.parse().ok());
         addr.unwrap_or_else(|| panic!("the ready file has no port for {protocol}: {}", self.ready))
     }
 
-    /// The address of a legacy listener.
+    /// Returns the address of a legacy protocol's listener.
     pub fn legacy_addr(&self, protocol: &str) -> SocketAddr {
         let addr = self.ready["doors"][protocol].as_str().and_then(|addr| addr.parse().ok());
         addr.unwrap_or_else(|| panic!("the ready file has no listener for {protocol}: {}", self.ready))
     }
 
-    /// A raw connection to a legacy listener.
+    /// Opens a raw connection to a legacy protocol's listener.
     pub fn legacy(&self, protocol: &str) -> Socket {
         Socket::connect(self.legacy_addr(protocol))
     }
 
-    /// The `origin` of its messages.
+    /// Returns the `origin` of messages published on this server.
     pub fn origin(&self) -> &str {
         self.ready["origin"].as_str().unwrap_or_else(|| panic!("no origin: {}", self.ready))
     }
 
-    /// The content of the ready file.
+    /// Returns the contents of the ready file.
     pub fn ready(&self) -> &Value {
         &self.ready
     }
 
-    /// Its folder.
+    /// Returns the temporary directory, which is also the working directory.
     pub fn dir(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Its data folder.
     pub fn data_dir(&self) -> &Path {
         &self.data_dir
     }
 
-    /// The run folder through which other servers on this machine find it.
+    /// Returns the runtime directory, through which local peers discover this server.
     pub fn run_dir(&self) -> &Path {
         &self.run_dir
     }
 
-    /// The process.
     pub fn process(&self) -> Process {
         Process(self.child.id())
     }
 
-    /// Everything that it has written so far, to both outputs.
+    /// Returns the standard output so far, followed by the standard error.
     pub fn log(&self) -> String {
         read_log(self.dir.path())
     }
 
-    /// Waits until the log contains this text, because logging is asynchronous. Returns everything written so far.
+    /// Waits until the log, which is written asynchronously, contains `needle`. Returns the whole
+    /// log.
     #[track_caller]
     pub fn wait_for_log(&self, needle: &str) -> String {
         let found = wait::within(wait::DEFAULT_TIMEOUT, || Some(self.log()).filter(|log| log.contains(needle)));
         found.unwrap_or_else(|| panic!("{needle:?} was not logged:\n{}", self.log()))
     }
 
-    /// Its standard error so far.
+    /// Returns the standard error so far.
     pub fn stderr(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("stderr")).expect("its error output is a file")
     }
 
-    /// Its standard output so far.
+    /// Returns the standard output so far.
     pub fn stdout(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("stdout")).expect("its output is a file")
     }
 
-    /// The operator token, read from its file.
+    /// Reads the operator token from the data directory.
     pub fn token(&self) -> String {
         let path = self.data_dir.join("operator.token");
         let token = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         token.trim().to_owned()
     }
 
-    /// A raw connection.
+    /// Opens a raw connection to the client listener.
     pub fn socket(&self) -> Socket {
         Socket::connect(self.addr)
     }
 
-    /// A client with one of the encodings.
+    /// Connects a client.
     pub fn client(&self, encoding: Encoding) -> Client {
         Client::connect(self.addr, encoding)
     }
 
-    /// A client with a name.
+    /// Connects a client and sets its name.
     pub fn named(&self, encoding: Encoding, name: &str) -> Client {
         let mut client = self.client(encoding);
         client.call(&format!("name {name}")).ok();
@@ -348,21 +350,24 @@ impl Hub {
         Some(client)
     }
 
-    /// A JSON client with operator rights.
+    /// Connects a JSON client that is authenticated as the operator.
     pub fn operator(&self) -> Client {
         let mut client = self.client(Encoding::Json);
         client.call(&format!("operator {}", self.token())).ok();
         client
     }
 
-    /// One of the numbers in `stats`.
+    /// Returns the numeric field `key` of the reply to `stats`.
     pub fn stat(&self, key: &str) -> u64 {
         let reply = self.client(Encoding::Json).call("stats");
         let ok = reply.json();
         ok[key].as_u64().unwrap_or_else(|| panic!("stats has no number {key}: {ok}"))
     }
 
-    /// Suspends the hub outside of a write to SQLite, so that other servers can go on writing. It keeps its sockets.
+    /// Suspends the hub, leaving its sockets open.
+    ///
+    /// Holds the SQLite write lock while doing so. A server suspended during a write would block
+    /// its peers.
     pub fn pause(&self) {
         let database = self.ready()["database"].as_str().unwrap_or_default().to_owned();
         let Ok(write_lock) = std::fs::File::open(format!("{database}.lock")) else {
@@ -374,30 +379,30 @@ impl Hub {
         write_lock.unlock().expect("the write lock is held");
     }
 
-    /// Asks it to stop, as a service manager does.
+    /// Sends `SIGTERM`.
     pub fn terminate(&self) {
         self.process().signal(Signal::TERM);
     }
 
-    /// Kills it. Returns its address and folder for the next one.
+    /// Kills the hub. Returns its address and data directory, for starting a replacement.
     pub fn kill(mut self) -> (SocketAddr, PathBuf) {
         let _ = self.child.kill();
         let _ = self.child.wait();
         (self.addr, self.data_dir.clone())
     }
 
-    /// Waits until it has ended.
+    /// Waits for the process to exit.
     pub fn wait_exit(&mut self) -> ExitStatus {
         self.wait_exit_within(wait::DEFAULT_TIMEOUT)
     }
 
-    /// Waits until it has ended, up to this limit.
+    /// Waits for the process to exit. Panics after `timeout`.
     pub fn wait_exit_within(&mut self, timeout: Duration) -> ExitStatus {
         wait::within(timeout, || self.child.try_wait().expect("a child can be waited for"))
             .unwrap_or_else(|| panic!("hubbubd has not ended after {timeout:?}"))
     }
 
-    /// Whether it still runs.
+    /// Returns `true` if the process has not exited.
     pub fn is_running(&mut self) -> bool {
         self.child.try_wait().expect("a child can be waited for").is_none()
     }

@@ -1,9 +1,10 @@
-//! The harness of the end-to-end tests. It runs the real `hubbubd` on free ports, talks to it in each encoding,
-//! runs the real `hubbub`, and reads from /proc what a process uses.
+//! Harness for the end-to-end tests.
 //!
-//! Only the suites under `tests/` call it. It knows nothing about the inside of the hub. The binaries are those
-//! that `cargo test --workspace` has built next to the tests, and are built if they are missing. After a change,
-//! run the whole workspace and not this package alone; otherwise the tests run old binaries.
+//! It runs the real `hubbubd` and `hubbub` binaries as black boxes, provides clients for each
+//! protocol, and reads resource usage from `/proc`.
+//!
+//! Missing binaries are built on demand, but stale ones are not rebuilt. After a change, run
+//! `cargo test --workspace` instead of testing only this package.
 
 pub mod binaries;
 pub mod brokers;
@@ -43,7 +44,7 @@ pub use program::{hubbub, Finished, Program};
 pub use socket::Socket;
 pub use terminal::{assert_screen, Terminal};
 
-/// Makes one test per encoding from a function that takes an [`Encoding`].
+/// Generates one test per encoding from each function that takes an [`Encoding`].
 #[macro_export]
 macro_rules! in_every_encoding {
     ($($name:ident),* $(,)?) => {$(

@@ -1,5 +1,7 @@
-//! A small network of its own for each test: a namespace for every server, all of them at one bridge, and
-//! rules that keep them apart. Everything goes when it is dropped. Root, `ip` and `nft` are a [`prerequisite`].
+//! An isolated network for partition tests.
+//!
+//! Each server runs in its own network namespace, attached to a common bridge, and nftables rules
+//! drop traffic between them. Root, `ip` and `nft` are [prerequisites](prerequisite).
 
 use crate::cluster::NAMES;
 use crate::hub::{self, Builder, Hub};
@@ -10,7 +12,9 @@ use std::process::Command;
 const PEER_PORT: u16 = 7412;
 const SECRET: &str = "a secret for a network of tests";
 
-/// Namespaces at a bridge. The test itself is at the bridge too, and no rule keeps it from anybody.
+/// Network namespaces connected by a bridge. Removed on drop.
+///
+/// The test process uses the bridge's own address, so it can reach every server during a partition.
 pub struct Network {
     bridge: String,
     namespaces: Vec<String>,
@@ -18,7 +22,7 @@ pub struct Network {
     dir: tempfile::TempDir,
 }
 
-/// Runs a command, and says what it said when it failed.
+/// Runs a command line. The error contains its standard error.
 fn run(line: &str) -> Result<(), String> {
     let mut words = line.split_whitespace();
     let mut command = Command::new(words.next().unwrap_or_default());
@@ -47,7 +51,7 @@ impl Network {
             addrs: (0..count).map(|index| format!("{subnet}.{}", first as usize + 1 + index)).collect(),
             dir: tempfile::tempdir().expect("a temporary folder can be made"),
         };
-        // From here on, dropping it removes what is there.
+        // If the setup fails partway, dropping `network` cleans up.
         prerequisite::require(
             "network namespaces",
             prerequisite::ROOT,
@@ -72,19 +76,20 @@ impl Network {
         run(&format!("ip netns exec {} nft list ruleset", self.namespaces[0]))
     }
 
-    /// One server in each namespace, which are told of each other.
+    /// Starts one server per namespace, each with `--join` for all its peers.
     pub fn start_servers(&self) -> Vec<Hub> {
         self.start_servers_with(|peers| {
             peers.iter().flat_map(|peer| ["--join".to_owned(), format!("{peer}:{PEER_PORT}")]).collect()
         })
     }
 
-    /// One server in each namespace, which look for each other by multicast.
+    /// Starts one server per namespace, with multicast discovery.
     pub fn start_servers_with_multicast(&self) -> Vec<Hub> {
         self.start_servers_with(|_| vec!["--lan".to_owned()])
     }
 
-    /// One server in each namespace; how it looks for the others depends on their addresses.
+    /// Starts one server per namespace. `discovery_args` maps the peers' addresses to a server's
+    /// arguments.
     fn start_servers_with(&self, discovery_args: impl Fn(&[&String]) -> Vec<String>) -> Vec<Hub> {
         let start = |index: usize| {
             let peers: Vec<&String> = self.addrs.iter().filter(|peer| **peer != self.addrs[index]).collect();
@@ -93,7 +98,7 @@ impl Network {
         (0..self.namespaces.len()).map(start).collect()
     }
 
-    /// Puts a server into one of the namespaces.
+    /// Configures `builder` to run in the namespace `index`.
     pub fn attach(&self, index: usize, builder: Builder) -> Builder {
         let (namespace, addr) = (&self.namespaces[index], &self.addrs[index]);
         let secret: PathBuf = self.dir.path().join("secret");
@@ -108,27 +113,27 @@ impl Network {
             .args(["--insecure", "--store", "memory", "--cluster-secret-file", &secret.display().to_string()])
     }
 
-    /// The options with which a server looks for all others.
+    /// Returns `--join` arguments for every address of the network.
     pub fn join_args(&self) -> Vec<String> {
         self.addrs.iter().flat_map(|addr| ["--join".to_owned(), format!("{addr}:{PEER_PORT}")]).collect()
     }
 
-    /// What one server is sent by the others is dropped; `rule` chooses which part.
+    /// Drops packets from all peers to server `index` that match the nftables expression `rule`.
     pub fn block_inbound(&self, index: usize, rule: &str) {
         self.block_inbound_from(index, &self.peers(index), rule);
     }
 
-    /// What one server is sent by these others is dropped.
+    /// Drops packets from `peers` to server `index` that match the nftables expression `rule`.
     pub fn block_inbound_from(&self, index: usize, peers: &[usize], rule: &str) {
         self.add_drop_rule(index, "input", "saddr", peers, rule);
     }
 
-    /// What one server sends to the others is dropped.
+    /// Drops packets from server `index` to all peers.
     pub fn block_outbound(&self, index: usize) {
         self.block_outbound_to(index, &self.peers(index));
     }
 
-    /// What one server sends to these others is dropped.
+    /// Drops packets from server `index` to `peers`.
     pub fn block_outbound_to(&self, index: usize, peers: &[usize]) {
         self.add_drop_rule(index, "output", "daddr", peers, "");
     }
@@ -146,7 +151,7 @@ impl Network {
         run_or_panic(format!("{nft_add} rule inet apart {hook} ip {addr_field} {{ {} }} {rule} drop", peers.join(", ")));
     }
 
-    /// Everything of one server passes again.
+    /// Removes all drop rules of server `index`.
     pub fn heal(&self, index: usize) {
         run(&format!("ip netns exec {} nft delete table inet apart", self.namespaces[index]))
             .unwrap_or_else(|error| panic!("{error}"));
@@ -155,7 +160,7 @@ impl Network {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // What was not made cannot be removed, which is as well.
+        // Errors are expected if the setup was incomplete.
         for namespace in &self.namespaces {
             let _ = run(&format!("ip link del {namespace}"));
             let _ = run(&format!("ip netns del {namespace}"));

@@ -1,11 +1,10 @@
-//! An address on which nobody listens. The port stays reserved: a free one could be used by another test at any
-//! time.
+//! An address that refuses connections.
 
 use rustix::net::{bind, getsockname, ipproto, socket, AddressFamily, SocketType};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 
-/// Holds a port without listening, so that connections to it are refused.
+/// A port that is bound but not listening. Connections are refused, and no other test can bind it.
 pub struct ClosedPort {
     _socket: OwnedFd,
     addr: SocketAddr,
@@ -20,7 +19,6 @@ impl ClosedPort {
         ClosedPort { _socket: fd, addr: addr.expect("a bound socket has an address") }
     }
 
-    /// Its address.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }

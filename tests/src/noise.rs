@@ -1,6 +1,6 @@
-//! Pseudo-random bytes, the same in every run.
+//! Deterministic pseudo-random test data.
 
-/// This many bytes. Each seed gives different ones.
+/// Returns `length` bytes from a xorshift generator seeded with `seed`.
 pub fn noise(seed: u64, length: usize) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let next = || {

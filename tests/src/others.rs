@@ -1,16 +1,18 @@
-//! Programs and libraries of others. `tests/clients/install` installs them, and `tests/clients` has the scripts that use them.
+//! Third-party programs and client libraries.
+//!
+//! `tests/clients/install` installs them, and the scripts in `tests/clients` use them.
 
 use crate::Program;
 use std::path::{Path, PathBuf};
 
 pub use crate::prerequisite::{install_dir, program};
 
-/// The path of a script.
+/// Returns the path of a script in `tests/clients`.
 pub fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(name)
 }
 
-/// Each line comes at once, and nothing is left beside the script.
+/// Python options for unbuffered UTF-8 output and no bytecode cache.
 pub const PYTHON_ARGS: [&str; 4] = ["-u", "-B", "-X", "utf8"];
 
 /// Starts a script that uses a Python library.
@@ -23,7 +25,7 @@ pub fn python(name: &str, args: &[&str]) -> Option<Program> {
 /// Starts a script that uses a Node library.
 pub fn node(name: &str, args: &[&str]) -> Option<Program> {
     program("node/installed")?;
-    // Libraries are found from the current folder only if the script has no path of its own.
+    // Node resolves modules from the working directory only for a script passed with `--eval`.
     let source = std::fs::read_to_string(script(name)).expect("it is there");
     let mut node = program("node")?;
     node.current_dir(install_dir().join("node"))

@@ -1,4 +1,4 @@
-//! Real PostgreSQL servers, each in a folder of its own, on free ports. PostgreSQL is a [`prerequisite`].
+//! Temporary PostgreSQL servers on reserved ports. PostgreSQL is a [`prerequisite`].
 
 use crate::process::Process;
 use crate::{port, prerequisite, wait};
@@ -11,16 +11,17 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::OnceLock;
 
-/// A running server. It ends when this is dropped.
+/// A running PostgreSQL server. It is shut down on drop.
 pub struct Postgres {
-    /// The shell that has started it.
+    /// The shell that supervises the server.
     child: Child,
     port: u16,
     settings: Vec<String>,
     dir: tempfile::TempDir,
 }
 
-/// The folder with the programs of the newest version that is installed.
+/// Returns the directory with the PostgreSQL programs, from `PATH` or Debian's versioned
+/// directories.
 fn bin_dir() -> Option<&'static Path> {
     static BIN_DIR: OnceLock<Option<PathBuf>> = OnceLock::new();
     let find = || {
@@ -38,7 +39,7 @@ fn bin_dir() -> Option<&'static Path> {
     BIN_DIR.get_or_init(find).as_deref()
 }
 
-/// Whether this machine has PostgreSQL.
+/// Returns `true` if PostgreSQL is installed.
 pub fn is_installed() -> bool {
     bin_dir().is_some()
 }
@@ -47,7 +48,8 @@ fn require() -> Option<&'static Path> {
     prerequisite::require("PostgreSQL", prerequisite::INSTALL, bin_dir().ok_or("initdb not found"))
 }
 
-/// Runs one of the programs. They refuse to work for root, so that becomes nobody.
+/// Returns a command for a PostgreSQL program. Root is replaced with the user `nobody`, because
+/// PostgreSQL does not run as root.
 fn command(program: &str) -> Command {
     let path = bin_dir().expect("the caller has found PostgreSQL").join(program);
     if !rustix::process::geteuid().is_root() {
@@ -80,7 +82,7 @@ impl Postgres {
         Some(Postgres::run(dir, settings))
     }
 
-    /// A folder that the user of the server may write to.
+    /// Creates a temporary directory that the server's user can write to.
     fn create_dir() -> tempfile::TempDir {
         let dir =
             tempfile::Builder::new().prefix("hubbub-postgres-").tempdir().expect("a folder can be made");
@@ -97,7 +99,8 @@ impl Postgres {
     }
 
     fn spawn(dir: &tempfile::TempDir, port: u16, settings: &[String]) -> Child {
-        // The shell ends the server and removes its files when this process ends, however that ends.
+        // The shell stops the server and removes its files when its stdin closes, even if this
+        // process is killed.
         const SUPERVISOR: &str = r#"exec 3<&0; "$@" </dev/null & read -r keep <&3
             [ "$keep" ] || kill -QUIT $!; wait; [ "$keep" ] || rm -rf "$0""#;
         let (log, program) = (dir.path().join("log"), command("postgres"));
@@ -129,7 +132,7 @@ impl Postgres {
         assert!(ready.is_some(), "PostgreSQL did not start:\n{}", log());
     }
 
-    /// A server that has everything that this one has, and follows it.
+    /// Starts a streaming replica of this server.
     pub fn replica(&self, settings: &[&str]) -> Postgres {
         let dir = Postgres::create_dir();
         let mut backup = command("pg_basebackup");
@@ -140,19 +143,19 @@ impl Postgres {
         replica
     }
 
-    /// Has commits wait for the replica from now on.
+    /// Makes commits wait for the replica.
     pub fn enable_synchronous_replication(&self) {
         self.set("synchronous_standby_names = '*'");
         self.wait_for("postgres", "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'");
     }
 
-    /// Changes a setting while it runs.
+    /// Changes a setting at runtime.
     pub fn set(&self, setting: &str) {
         self.sql("postgres", &format!("ALTER SYSTEM SET {setting}"));
         self.sql("postgres", "SELECT pg_reload_conf()");
     }
 
-    /// The address of a new database for hubs.
+    /// Creates an empty database and returns its URL.
     pub fn create_database(&self) -> String {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let name = format!("hub{}", COUNT.fetch_add(1, Ordering::Relaxed));
@@ -160,17 +163,16 @@ impl Postgres {
         self.url(&name)
     }
 
-    /// The address of one of its databases.
+    /// Returns the URL of `database`.
     pub fn url(&self, database: &str) -> String {
         format!("postgres://hubbub@127.0.0.1:{}/{database}", self.port)
     }
 
-    /// Its port on this machine.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// `psql` for a database, which is given by its name or its address.
+    /// Returns a `psql` command for `database`, which is a name or a URL.
     pub fn psql(&self, database: &str) -> Command {
         let mut psql = Command::new(bin_dir().expect("it runs").join("psql"));
         let url = if database.contains('/') { database.to_owned() } else { self.url(database) };
@@ -178,57 +180,57 @@ impl Postgres {
         psql
     }
 
-    /// Runs statements in a database, and returns what they find.
+    /// Executes `sql` and returns its output. Panics on failure.
     pub fn sql(&self, database: &str, sql: &str) -> String {
         self.try_sql(database, sql).unwrap_or_else(|error| panic!("{sql}: {error}"))
     }
 
-    /// The same, or the error.
+    /// Executes `sql` and returns its output, or the error message.
     pub fn try_sql(&self, database: &str, sql: &str) -> Result<String, String> {
         let output = self.psql(database).args(["-c", sql]).output().expect("psql starts");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
         output.status.success().then(|| text(&output.stdout)).ok_or_else(|| text(&output.stderr))
     }
 
-    /// Waits until a statement finds something.
+    /// Repeats a query until it returns rows.
     pub fn wait_for(&self, database: &str, sql: &str) -> String {
         wait::until(sql, || Some(self.sql(database, sql)).filter(|output| !output.is_empty()))
     }
 
-    /// Its first process.
+    /// Returns the postmaster process.
     pub fn process(&self) -> Process {
         let file = fs::read_to_string(self.dir.path().join("data/postmaster.pid")).expect("it runs");
         Process(file.lines().next().and_then(|pid| pid.parse().ok()).expect("the file begins with its pid"))
     }
 
-    /// Kills it with all that belongs to it, as if the machine was gone.
+    /// Kills the server and all its child processes, to simulate a machine failure.
     pub fn kill(&mut self) {
         let postmaster = self.process();
-        // Meanwhile it starts no others, and those that end keep their pids.
+        // A suspended postmaster neither forks nor reaps children, so their process IDs stay valid.
         postmaster.pause();
         postmaster.children().into_iter().chain([postmaster]).for_each(|process| process.signal(Signal::KILL));
         self.wait_exit();
     }
 
-    /// Shuts it down as `pg_ctl stop` does: open transactions are rolled back.
+    /// Performs a fast shutdown, like `pg_ctl stop`. Open transactions are rolled back.
     pub fn stop(&mut self) {
         self.process().signal(Signal::INT);
         self.wait_exit();
     }
 
-    /// Starts it again after [`Postgres::stop`], on the same port.
+    /// Restarts the server on the same port after [`Postgres::stop`].
     pub fn restart(&mut self) {
         self.child = Postgres::spawn(&self.dir, self.port, &self.settings);
         self.wait_ready();
     }
 
-    /// Waits until it has ended, and keeps its files.
+    /// Waits for the server to exit, preserving its files.
     fn wait_exit(&mut self) {
         let _ = self.child.stdin.take().map(|mut shell| shell.write_all(b"keep\n"));
         let _ = self.child.wait();
     }
 
-    /// Makes a replica accept writes.
+    /// Promotes a replica to primary.
     pub fn promote(&self) {
         self.sql("postgres", "SELECT pg_promote()");
     }
@@ -236,12 +238,13 @@ impl Postgres {
 
 impl Drop for Postgres {
     fn drop(&mut self) {
-        // This closes the shell's input.
+        // `wait` closes the shell's stdin, which stops the server.
         let _ = self.child.wait();
     }
 }
 
-/// The server that all tests of this process share, unless they do something to it.
+/// Returns the server shared by all tests in this process. Tests that disrupt a server must start
+/// their own.
 pub fn shared() -> Option<&'static Postgres> {
     static SHARED: OnceLock<Option<Postgres>> = OnceLock::new();
     // Outside the cell, so that every skipped test is reported.

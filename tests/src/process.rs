@@ -1,25 +1,25 @@
-//! Reads what the kernel knows about a process, and sends signals to it.
+//! Process inspection through `/proc`, and signals.
 
 use crate::wait;
 use rustix::process::{kill_process, Pid, Signal};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// A process to watch. It need not be a child.
+/// A process ID. The process need not be a child.
 #[derive(Debug, Clone, Copy)]
 pub struct Process(pub u32);
 
 impl Process {
-    /// Sends a signal.
+    /// Sends a signal. Panics on failure.
     pub fn signal(self, signal: Signal) {
         let pid = i32::try_from(self.0).ok().and_then(Pid::from_raw).expect("pids are small and not 0");
         kill_process(pid, signal).unwrap_or_else(|e| panic!("{signal:?} to {}: {e}", self.0));
     }
 
-    /// Suspends it. It keeps its sockets and reads nothing.
+    /// Suspends the process with `SIGSTOP`. Its sockets stay open.
     pub fn pause(self) {
         self.signal(Signal::STOP);
-        // The kernel stops one thread after the other, so some may still run for a moment.
+        // The kernel stops threads one by one, so some may still run after the signal is sent.
         wait::until("all threads to stand still", || {
             let tasks = std::fs::read_dir(self.proc_path("task")).ok()?;
             let stats = tasks.flatten().map(|task| std::fs::read_to_string(task.path().join("stat")));
@@ -28,7 +28,7 @@ impl Process {
         });
     }
 
-    /// The processes that it has started and that still run.
+    /// Returns the child processes.
     pub fn children(self) -> Vec<Process> {
         let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
@@ -41,39 +41,39 @@ impl Process {
         pids.map(Process).filter(is_child).collect()
     }
 
-    /// Resumes it.
+    /// Resumes the process with `SIGCONT`.
     pub fn resume(self) {
         self.signal(Signal::CONT);
     }
 
-    /// Its current memory, in bytes.
+    /// Returns the resident set size in bytes.
     pub fn rss(self) -> u64 {
         self.status_kib("VmRSS:") * 1024
     }
 
-    /// Its peak memory, in bytes.
+    /// Returns the peak resident set size in bytes.
     pub fn peak_rss(self) -> u64 {
         self.status_kib("VmHWM:") * 1024
     }
 
-    /// Bytes that it has written, to files, sockets and pipes.
+    /// Returns the total number of bytes written to files, sockets and pipes.
     pub fn bytes_written(self) -> u64 {
         let io = self.read("io");
         let line = io.lines().find_map(|line| line.strip_prefix("wchar:"));
         line.and_then(|bytes| bytes.trim().parse().ok()).unwrap_or_else(|| panic!("no wchar for {}", self.0))
     }
 
-    /// How many file descriptors it has open.
+    /// Returns the number of open file descriptors.
     pub fn descriptors(self) -> usize {
         self.proc_path("fd").read_dir().unwrap_or_else(|e| panic!("descriptors of {}: {e}", self.0)).count()
     }
 
-    /// How many threads it has.
+    /// Returns the number of threads.
     pub fn threads(self) -> usize {
         self.proc_path("task").read_dir().unwrap_or_else(|e| panic!("threads of {}: {e}", self.0)).count()
     }
 
-    /// The processor time that it has used, in user and system mode.
+    /// Returns the user and system CPU time used so far.
     pub fn cpu_time(self) -> Duration {
         let stat = self.read("stat");
         // The name in parentheses may contain anything. utime and stime are the 12th and 13th fields after it.
@@ -83,7 +83,8 @@ impl Process {
         Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
     }
 
-    /// Runs `round_trip`, and returns how long this process kept it waiting: the CPU time used meanwhile, at most the elapsed time.
+    /// Runs `round_trip` and returns the CPU time that this process used meanwhile, capped at the
+    /// elapsed time.
     ///
     /// Unlike latency, this excludes time in which the machine ran other programs. The resolution is one clock tick, usually 10 ms.
     pub fn stall(self, round_trip: impl FnOnce()) -> Duration {
@@ -92,7 +93,7 @@ impl Process {
         started.elapsed().min(self.cpu_time().saturating_sub(cpu_before))
     }
 
-    /// Whether it exists and is not a zombie.
+    /// Returns `true` if the process exists and is not a zombie.
     pub fn is_alive(self) -> bool {
         std::fs::read_to_string(self.proc_path("stat"))
             .is_ok_and(|stat| !stat.rsplit_once(')').is_some_and(|(_, rest)| rest.starts_with(" Z")))
@@ -114,7 +115,7 @@ impl Process {
     }
 }
 
-/// Lets this process, and the hubs that it starts, hold many connections.
+/// Raises the soft limit on open files, up to 65,536. Child processes inherit it.
 pub fn raise_descriptor_limit() {
     use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
     let limit = getrlimit(Resource::Nofile);

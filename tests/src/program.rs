@@ -1,4 +1,5 @@
-//! Runs the real `hubbub`: until it ends, or in parallel to the test, which reads its output line by line.
+//! Runs `hubbub` and other programs, either to completion or in the background with line-by-line
+//! output.
 
 use crate::process::Process;
 use crate::{binaries, wait, Hub};
@@ -8,7 +9,7 @@ use std::process::{Child, ChildStdin, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{channel, Receiver, RecvTimeoutError};
 use std::time::Instant;
 
-/// A running program.
+/// A running program with piped standard streams. It is killed on drop.
 pub struct Program {
     child: Child,
     name: String,
@@ -17,18 +18,16 @@ pub struct Program {
     stderr_seen: String,
 }
 
-/// The result of a program.
+/// The exit code and output of a finished program.
 #[derive(Debug)]
 pub struct Finished {
-    /// Its exit code; `None` if a signal ended it.
+    /// The exit code, or `None` if the program was killed by a signal.
     pub code: Option<i32>,
-    /// Its standard output.
     pub stdout: String,
-    /// Its standard error.
     pub stderr: String,
 }
 
-/// Runs `hubbub --server ADDR args…` until it ends.
+/// Runs `hubbub --server ADDR args…` to completion.
 pub fn hubbub<S: AsRef<OsStr>>(hub: &Hub, args: impl IntoIterator<Item = S>) -> Finished {
     Program::hubbub(hub, args).finish()
 }
@@ -41,7 +40,7 @@ impl Program {
         Program::start(command)
     }
 
-    /// Starts any program.
+    /// Spawns `command`.
     pub fn start(mut command: Command) -> Program {
         let name = format!("{command:?}");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -51,23 +50,23 @@ impl Program {
         Program { child, name, stdout_lines: spawn_line_reader(stdout), stderr_lines: spawn_line_reader(stderr), stderr_seen: String::new() }
     }
 
-    /// The process.
     pub fn process(&self) -> Process {
         Process(self.child.id())
     }
 
-    /// Its standard input. Dropping it closes the input.
+    /// Takes the standard input. Dropping the handle closes it.
     pub fn stdin(&mut self) -> ChildStdin {
         self.child.stdin.take().expect("the input is taken once")
     }
 
-    /// Writes to its standard input and closes it.
+    /// Writes `text` to the standard input and closes it.
     pub fn feed(&mut self, text: impl AsRef<[u8]>) {
-        // A program that has ended reads nothing. Its exit code tells the test.
+        // The write fails if the program has exited. The test detects that from the exit code.
         let _ = self.stdin().write_all(text.as_ref());
     }
 
-    /// The next line of its output, without its end; `None` after the last one.
+    /// Reads a line of standard output, without the line feed. Returns `None` at the end of the
+    /// output.
     pub fn line(&mut self) -> Option<String> {
         match self.stdout_lines.recv_timeout(wait::DEFAULT_TIMEOUT) {
             Ok(line) => Some(line.trim_end_matches('\n').to_owned()),
@@ -76,17 +75,17 @@ impl Program {
         }
     }
 
-    /// A line that is available now.
+    /// Returns a line of standard output if one is available without blocking.
     pub fn try_line(&mut self) -> Option<String> {
         self.stdout_lines.try_recv().ok().map(|line| line.trim_end_matches('\n').to_owned())
     }
 
-    /// The next line. Panics at the end of the output.
+    /// Reads a line of standard output. Panics at the end of the output.
     pub fn expect_line(&mut self) -> String {
         self.line().unwrap_or_else(|| panic!("{} ended before the next line", self.name))
     }
 
-    /// Waits for a line on standard error that contains this text.
+    /// Waits for a line of standard error that contains `needle`, and returns it.
     pub fn wait_for_stderr(&mut self, needle: &str) -> String {
         let deadline = Instant::now() + wait::DEFAULT_TIMEOUT;
         loop {
@@ -102,7 +101,8 @@ impl Program {
         }
     }
 
-    /// Waits until it ends. The result contains the lines that were not read.
+    /// Closes the standard input and waits for the program to exit. The result omits standard
+    /// output that was already read.
     pub fn finish(mut self) -> Finished {
         drop(self.child.stdin.take());
         let mut stdout = String::new();
@@ -115,7 +115,7 @@ impl Program {
     }
 
     fn wait_exit(&mut self, stdout: &mut String) -> ExitStatus {
-        // It has no children, so its output ends with it.
+        // No child process inherits the pipe, so it closes when the program exits.
         let deadline = Instant::now() + wait::DEFAULT_TIMEOUT * 3;
         loop {
             let remaining = deadline.saturating_duration_since(Instant::now());
@@ -140,14 +140,14 @@ impl Drop for Program {
 }
 
 impl Finished {
-    /// Checks that it succeeded, and returns its standard output.
+    /// Asserts success and returns the standard output.
     #[track_caller]
     pub fn ok(&self) -> &str {
         assert_eq!(self.code, Some(0), "{self:?}");
         &self.stdout
     }
 
-    /// Checks its exit code after a failure, and returns its standard error.
+    /// Asserts failure with exit code `code` and returns the standard error.
     #[track_caller]
     pub fn failed(&self, code: i32) -> &str {
         assert_eq!(self.code, Some(code), "{self:?}");
@@ -155,7 +155,7 @@ impl Finished {
         &self.stderr
     }
 
-    /// Its output as JSON values, one per line.
+    /// Asserts success and parses the standard output as JSON lines.
     #[track_caller]
     pub fn json(&self) -> Vec<serde_json::Value> {
         let parse = |line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line}"));
@@ -163,7 +163,7 @@ impl Finished {
     }
 }
 
-/// Reads a pipe line by line on its own thread.
+/// Forwards the lines of `pipe` to a channel from a background thread.
 fn spawn_line_reader(pipe: impl Read + Send + 'static) -> Receiver<String> {
     let (sender, receiver) = channel();
     std::thread::spawn(move || {
@@ -179,7 +179,7 @@ fn spawn_line_reader(pipe: impl Read + Send + 'static) -> Receiver<String> {
     receiver
 }
 
-/// `hubbub` without arguments, and without options from the environment.
+/// Returns a `hubbub` command without arguments or inherited `HUBBUB_*` variables.
 pub fn hubbub_command() -> Command {
     let mut command = Command::new(binaries::hubbub());
     for (name, _) in std::env::vars_os() {

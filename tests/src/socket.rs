@@ -1,5 +1,4 @@
-//! One blocking TCP connection. Every operation has a deadline. It handles bytes, lines and frames, and does not
-//! interpret them.
+//! A blocking TCP connection that reads bytes, lines and frames, with a timeout on every operation.
 
 use crate::wait::current_timeout;
 use rustix::net::{bind, connect, socket, AddressFamily, SocketType};
@@ -10,23 +9,23 @@ use std::time::{Duration, Instant};
 /// A raw connection to a hub.
 pub struct Socket {
     stream: TcpStream,
-    /// Received bytes. The first `used` ones have been read.
+    /// Received bytes, of which the first `consumed` have been returned to the caller.
     buffer: Vec<u8>,
     consumed: usize,
     eof: bool,
-    /// Incomplete chunks, after [`Socket::decode_chunks`].
+    /// Chunked input that is not decoded yet. `None` until [`Socket::decode_chunks`] is called.
     chunks: Option<Vec<u8>>,
-    /// How long a read may take before the test fails.
+    /// The read timeout, after which the test fails.
     pub timeout: Duration,
 }
 
 impl Socket {
-    /// Connects. Panics if that fails.
+    /// Connects to `addr`. Panics on failure.
     pub fn connect(addr: SocketAddr) -> Socket {
         Socket::try_connect(addr).unwrap_or_else(|e| panic!("connecting to {addr}: {e}"))
     }
 
-    /// Connects to a hub on loopback from another address of this machine, so that the hub takes it for another machine.
+    /// Connects from a non-loopback local address, so that the hub treats the client as remote.
     pub fn connect_non_loopback(addr: SocketAddr) -> std::io::Result<Socket> {
         let socket = socket(AddressFamily::INET, SocketType::STREAM, None)?;
         bind(&socket, &SocketAddr::new(crate::prerequisite::default_source_ip()?, 0))?;
@@ -34,7 +33,6 @@ impl Socket {
         Socket::from_stream(socket.into())
     }
 
-    /// Connects.
     pub fn try_connect(addr: SocketAddr) -> std::io::Result<Socket> {
         Socket::from_stream(TcpStream::connect_timeout(&addr, current_timeout())?)
     }
@@ -45,17 +43,15 @@ impl Socket {
         Ok(Socket { stream, buffer: Vec::new(), consumed: 0, eof: false, chunks: None, timeout: current_timeout() })
     }
 
-    /// The underlying stream, for tests that need special operations.
     pub fn stream(&self) -> &TcpStream {
         &self.stream
     }
 
-    /// The local address.
     pub fn local_addr(&self) -> SocketAddr {
         self.stream.local_addr().expect("a connected socket has an address")
     }
 
-    /// Writes all bytes. Panics if that fails.
+    /// Writes all bytes. Panics on failure.
     pub fn send(&mut self, bytes: impl AsRef<[u8]>) {
         self.try_send(bytes).unwrap_or_else(|e| panic!("sending to the hub: {e}"));
     }
@@ -65,17 +61,17 @@ impl Socket {
         self.stream.write_all(bytes.as_ref())
     }
 
-    /// Closes the write direction.
+    /// Shuts down the write half of the connection.
     pub fn shutdown_write(&mut self) {
         self.stream.shutdown(Shutdown::Write).unwrap_or_else(|e| panic!("closing one direction: {e}"));
     }
 
-    /// The next line, without its end; `None` at the end of the stream.
+    /// Reads a line and strips the line feed. Returns `None` at the end of the stream.
     pub fn line(&mut self) -> Option<String> {
         self.line_within(self.timeout).unwrap_or_else(|| self.timed_out("a line"))
     }
 
-    /// The next line. The outer `None` is a timeout, the inner one the end of the stream.
+    /// Reads a line. Returns `None` on timeout and `Some(None)` at the end of the stream.
     pub fn line_within(&mut self, timeout: Duration) -> Option<Option<String>> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -93,7 +89,10 @@ impl Socket {
         }
     }
 
-    /// The next line; `None` at the end of the stream, even in the middle of a line, as after a killed peer.
+    /// Reads a line, including the line feed.
+    ///
+    /// Returns `None` at the end of the stream even after a partial line, which a killed server may
+    /// leave.
     pub fn line_or_eof(&mut self) -> Option<Vec<u8>> {
         let deadline = Instant::now() + self.timeout;
         loop {
@@ -109,17 +108,17 @@ impl Socket {
         }
     }
 
-    /// The next line. Panics at the end of the stream.
+    /// Reads a line. Panics at the end of the stream.
     pub fn expect_line(&mut self) -> String {
         self.line().expect("the hub closed the connection; expected a line")
     }
 
-    /// The body of the next frame; `None` at the end of the stream.
+    /// Reads a frame and returns its body, or `None` at the end of the stream.
     pub fn frame(&mut self) -> Option<Vec<u8>> {
         self.frame_within(self.timeout).unwrap_or_else(|| self.timed_out("a frame"))
     }
 
-    /// The next frame's body, as [`Socket::line_within`].
+    /// Reads a frame's body. Returns `None` on timeout and `Some(None)` at the end of the stream.
     pub fn frame_within(&mut self, timeout: Duration) -> Option<Option<Vec<u8>>> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -140,7 +139,7 @@ impl Socket {
         }
     }
 
-    /// As many bytes as are asked for.
+    /// Reads exactly `count` bytes.
     pub fn bytes(&mut self, count: usize) -> Vec<u8> {
         let deadline = Instant::now() + self.timeout;
         while self.unread().len() < count {
@@ -151,7 +150,7 @@ impl Socket {
         self.consume(count)
     }
 
-    /// Everything until the hub closes the connection.
+    /// Reads until the hub closes the connection.
     pub fn read_to_end(&mut self) -> Vec<u8> {
         let deadline = Instant::now() + self.timeout;
         while !self.eof {
@@ -162,24 +161,26 @@ impl Socket {
         self.consume(self.unread().len())
     }
 
-    /// [`Socket::rest`] as lines.
+    /// Like [`Socket::read_to_end`], but splits the result into lines.
     pub fn read_lines_to_end(&mut self) -> Vec<String> {
         utf8(self.read_to_end()).lines().map(str::to_owned).collect()
     }
 
-    /// Closes the connection with a reset.
+    /// Closes the connection with a TCP reset.
     pub fn reset(self) {
         rustix::net::sockopt::set_socket_linger(&self.stream, Some(Duration::ZERO))
             .expect("SO_LINGER can be set");
     }
 
-    /// Makes the receive buffer small, so that the hub soon notices if this end stops reading.
+    /// Shrinks the receive buffer, so that backpressure reaches the hub soon after the test stops
+    /// reading.
     pub fn shrink_receive_buffer(&self) {
         rustix::net::sockopt::set_socket_recv_buffer_size(&self.stream, 32 << 10)
             .expect("SO_RCVBUF can be set");
     }
 
-    /// Treats the rest as a chunked HTTP body. The last chunk is the end of the stream.
+    /// Decodes all further input as a chunked HTTP body. The final chunk counts as the end of the
+    /// stream.
     pub fn decode_chunks(&mut self) {
         let encoded = self.consume(self.unread().len());
         self.chunks = Some(Vec::new());
@@ -217,7 +218,7 @@ impl Socket {
         Some(self.consume(end + 1))
     }
 
-    /// Reads once. Returns false at the deadline.
+    /// Reads once into the buffer. Returns `false` on timeout.
     fn fill(&mut self, deadline: Instant) -> bool {
         let remaining = deadline.saturating_duration_since(Instant::now());
         if remaining.is_zero() {

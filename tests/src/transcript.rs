@@ -1,4 +1,4 @@
-//! Tests written as conversations: commands, their replies, and what other clients receive.
+//! Scripted tests that list commands, their expected replies, and expected events.
 //!
 //! ```text
 //! bob> subscribe ops          bob sends a command
@@ -6,15 +6,15 @@
 //! bob< [ops] eve: hi          an event that bob receives
 //! bob.                        nothing else was sent to bob
 //! ```
-//! `…` matches any characters. The first time that a name appears, a client with that name connects. In JSON and
-//! frames, the same commands are sent as objects.
+//! `…` is a wildcard. A client connects when its name first appears. In the JSON and frame
+//! encodings, the commands are converted to objects.
 
 use crate::client::Client;
 use crate::hub::Hub;
 use hubbub_shared::Encoding;
 use std::collections::{HashMap, VecDeque};
 
-/// Holds a conversation with a hub, everyone speaking one encoding.
+/// Runs `script` against `hub`, with every client using `encoding`.
 #[track_caller]
 pub fn play(hub: &Hub, encoding: Encoding, script: &str) {
     let mut clients: HashMap<String, (Client, VecDeque<String>)> = HashMap::new();
@@ -30,7 +30,7 @@ pub fn play(hub: &Hub, encoding: Encoding, script: &str) {
             }
             "=" => {
                 let line = reply_lines.pop_front().unwrap_or_else(|| panic!("the answer ended before {step:?}"));
-                // What only text says after ok is not in the object.
+                // Only the text encoding has a summary after `ok`.
                 let summary_omitted = encoding != Encoding::Text && line == "ok" && content.starts_with("ok ");
                 assert!(
                     summary_omitted || matches(content, &line),
@@ -49,7 +49,7 @@ pub fn play(hub: &Hub, encoding: Encoding, script: &str) {
     }
 }
 
-/// Whether a text is as it was expected; `…` stands for any characters.
+/// Returns `true` if `text` matches `pattern`, in which `…` is a wildcard.
 pub fn matches(pattern: &str, text: &str) -> bool {
     let mut parts = pattern.split('…');
     let first = parts.next().unwrap_or_default();

@@ -1,6 +1,7 @@
-//! The client side of each encoding: turns commands into bytes, and the hub's bytes into replies and events. In
-//! every encoding, tests send commands as lines of text and get the lines that a text client would see. So one
-//! suite tests all three.
+//! Client-side codecs for the three native encodings.
+//!
+//! Every codec accepts commands in the text syntax and renders replies and events as text lines, so
+//! that one test covers all encodings.
 
 use crate::socket::Socket;
 use hubbub_shared::command::{ArgKind, Value as Arg, CommandSpec};
@@ -12,26 +13,27 @@ use serde_json::{json, Map, Value};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Something that the hub sent.
+/// A reply or event received from the hub.
 #[derive(Debug)]
 pub enum Received {
-    /// The reply to a command: its lines, and the JSON object if there is one.
+    /// A reply's text lines and its JSON object, which is null in the text encoding.
     Reply(Vec<String>, Value),
-    /// An event: its line, and the JSON object if there is one.
+    /// An event's text line and its JSON object, which is null in the text encoding.
     Event(String, Value),
 }
 
-/// One of the three encodings, from the client's side.
+/// The client side of an encoding.
 pub trait Codec: Send {
-    /// The bytes of a command, given as text.
+    /// Encodes a command given in the text syntax.
     fn encode_line(&mut self, line: &str) -> Vec<u8>;
-    /// The bytes of a command, given as a JSON object without its `id`.
+    /// Encodes a command given as a JSON object without an `id`.
     fn encode_object(&mut self, command: Value) -> Vec<u8>;
-    /// The next reply or event. The outer `None` is a timeout, the inner one the end of the stream.
+    /// Reads the next reply or event. Returns `None` on timeout and `Some(None)` at the end of the
+    /// stream.
     fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>>;
 }
 
-/// Text lines.
+/// The text encoding.
 #[derive(Default)]
 pub struct TextCodec {
     rows: Vec<String>,
@@ -56,7 +58,7 @@ impl Codec for TextCodec {
                 lines.push(line);
                 return Some(Some(Received::Reply(lines, Value::Null)));
             } else if line.starts_with("* welcome to ") && line.contains(", a Hubbub hub (") {
-                // The greeting, which follows the first reply.
+                // Skip the greeting, which follows the first reply.
             } else {
                 assert!(self.rows.is_empty(), "{line:?} came between the rows of a list");
                 let is_event = line.starts_with(['[', '<', '*']) || line.starts_with("request ");
@@ -67,7 +69,7 @@ impl Codec for TextCodec {
     }
 }
 
-/// JSON lines.
+/// The JSON lines encoding.
 #[derive(Default)]
 pub struct JsonCodec {
     pending: PendingCommands,
@@ -89,7 +91,7 @@ impl Codec for JsonCodec {
     }
 }
 
-/// Frames.
+/// The length-prefixed frame encoding.
 #[derive(Default)]
 pub struct FrameCodec {
     pending: PendingCommands,
@@ -110,13 +112,13 @@ impl Codec for FrameCodec {
     }
 }
 
-/// A frame with this body.
+/// Prefixes `body` with its length.
 pub fn frame(body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len()).expect("a test's frame is short");
     [&length.to_be_bytes(), body].concat()
 }
 
-/// What JSON lines and frames have in common: the pending commands, by id.
+/// The JSON commands that await a reply, with their IDs.
 #[derive(Default)]
 struct PendingCommands {
     last_id: u64,
@@ -124,6 +126,7 @@ struct PendingCommands {
 }
 
 impl PendingCommands {
+    /// Assigns the next ID to `command` and serializes it.
     fn register(&mut self, mut command: Value) -> String {
         self.last_id += 1;
         self.commands.push_back((self.last_id, command.clone()));
@@ -164,7 +167,7 @@ pub fn to_object(line: &str) -> Value {
     let (_, word, _) = text::split_command(line);
     let mut object = Map::new();
     object.insert("op".into(), json!(word));
-    // If text would refuse the line, the hub gets it as it is and must refuse it.
+    // If the line does not parse, only `op` is sent, and the hub is expected to reject the command.
     if let Ok(command) = text::parse(line) {
         for (arg, value) in command.spec.args.iter().zip(command.values) {
             let Some(Arg::Text(value)) = value else { continue };
@@ -184,12 +187,12 @@ pub fn to_object(line: &str) -> Value {
     Value::Object(object)
 }
 
-/// Converts an `ok` object to the lines that a text client would get, without what only the text form contains
-/// (`created ops`).
+/// Renders an `ok` object as text lines. Summaries that exist only in the text encoding, such as
+/// `created ops`, are omitted.
 fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
     let op = command["op"].as_str().and_then(CommandSpec::find).map(|v| v.name).unwrap_or_default();
     if command.is_null() {
-        return vec!["ok".into()]; // the reply to bytes that the test wrote itself
+        return vec!["ok".into()]; // The test wrote the command directly to the socket.
     }
     let argument = |key: &str| command[key].as_str().unwrap_or_default().to_owned();
     let reply = match op {
@@ -295,7 +298,7 @@ fn to_lines(bytes: Vec<u8>) -> Vec<String> {
     String::from_utf8(bytes).expect("text is UTF-8").lines().map(str::to_owned).collect()
 }
 
-/// The rows of a list that have the form `key: value`, as a map.
+/// Collects the rows of the form `key: value` into a map.
 pub fn fields(rows: &[String]) -> BTreeMap<String, String> {
     rows.iter()
         .filter_map(|row| row.trim_start().split_once(": "))
@@ -303,7 +306,7 @@ pub fn fields(rows: &[String]) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// Parses a line `error code: message`.
+/// Parses a line of the form `error code: message`.
 pub fn parse_error(line: &str) -> Option<ProtocolError> {
     let (code, message) = line.strip_prefix("error ")?.split_once(": ")?;
     serde_json::from_value(json!({"code": code, "message": message})).ok()

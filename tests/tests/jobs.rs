@@ -1,7 +1,8 @@
-//! Groups with acknowledgement do every message, even if members, servers or links fail. With raw clients and with
-//! `hubbub sub --exec`, on one server and on three.
+//! Consumer groups process every job despite failing members, servers and links.
+//!
+//! The tests use raw clients and `hubbub sub --exec`, against a single server and a cluster.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)]
 
 use hubbub_tests::{on_every_store, wait, Client, Cluster, Storage, Encoding, Event, Hub, Program};
 use rustix::process::Signal;
@@ -36,7 +37,7 @@ fn data(job: &Event) -> String {
     job.get("data").as_str().unwrap().to_owned()
 }
 
-/// Does all jobs that are not done, each once.
+/// Acknowledges jobs until `done` holds all of them, and asserts that none is delivered twice.
 fn process_remaining(client: &mut Client, done: &mut BTreeSet<String>) {
     while done.len() < JOBS {
         let job = client.message();
@@ -45,7 +46,7 @@ fn process_remaining(client: &mut Client, done: &mut BTreeSet<String>) {
     }
 }
 
-/// Publishes the jobs, each at another server.
+/// Publishes `JOBS` jobs round-robin across `hubs` and returns their payloads.
 fn publish_jobs(hubs: &[Hub]) -> BTreeSet<String> {
     let mut publishers: Vec<Client> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     let publish = |n: usize| {
@@ -55,7 +56,7 @@ fn publish_jobs(hubs: &[Hub]) -> BTreeSet<String> {
     (0..JOBS).map(publish).collect()
 }
 
-/// Nothing waits and nothing is under way, on any server.
+/// Waits until the group has no waiting or in-flight jobs.
 fn wait_idle(hub: &Hub) {
     let mut client = hub.client(Encoding::Json);
     wait::until("the group to be done", || {
@@ -75,7 +76,7 @@ fn check_redelivery_after_disconnect(servers: usize) {
         ack(&mut first, &job);
         done.insert(data(&job));
     }
-    // It has one more, and dies.
+    // The member disconnects with one job unacknowledged.
     let unacked = data(&first.message());
     drop(first);
     let mut attempts = 0;
@@ -101,7 +102,7 @@ fn job_is_redelivered_across_cluster_after_member_disconnects() {
     check_redelivery_after_disconnect(3);
 }
 
-/// Starts a worker that notes what it has done in a file.
+/// Starts a worker that appends each payload to the file `done` and prints the attempt number.
 fn start_worker(hub: &Hub, done: &Path) -> Program {
     let script = format!("sleep 0.05; echo \"$HUBBUB_DATA\" >> {}; echo \"$HUBBUB_ATTEMPT\"", done.display());
     let mut program =
@@ -164,7 +165,7 @@ fn offline_group_keeps_jobs_across_crash(disk: &Storage) {
         ack(&mut bob, &job);
         done.insert(data(&job));
     }
-    // An orderly stop repeats nothing but what was not acknowledged.
+    // After a graceful shutdown, only unacknowledged jobs are redelivered.
     drop(bob);
     second.terminate();
     assert!(second.wait_exit().success());
@@ -206,7 +207,7 @@ fn jobs_complete_after_publishing_server_restarts() {
     cluster.terminate(0);
     cluster.restart_in_place(0);
     let mut done = BTreeSet::new();
-    // The lease belongs to the member's server, so the restart has not ended it.
+    // The lease belongs to the member's server, so it survives the other server's restart.
     ack(&mut bob, &leased);
     while done.len() < JOBS {
         let job = bob.message();
@@ -232,7 +233,7 @@ fn only_leases_of_killed_server_expire() {
     assert_eq!(publisher.call("groups").json()["groups"][0]["members"], 3);
     cluster.kill(0);
 
-    // The older lease would have expired first.
+    // If both leases had expired, the older job would be redelivered first.
     let job = bob.message();
     assert_eq!((data(&job).as_str(), job.get("attempt").as_u64()), ("stranded", Some(2)));
     ack(&mut survivor, &slow);
@@ -285,7 +286,7 @@ fn first_jobs_of_many_groups_do_not_overflow_outbox() {
 
     let mut worker = hub.client(Encoding::Json);
     worker.call(&subscribe).ok();
-    // No group waits for the acknowledgement of another one's job.
+    // Each group delivers without waiting for another group's job to be acknowledged.
     let received: BTreeSet<_> =
         channels.iter().map(|_| worker.message().get("channel").as_str().unwrap().to_owned()).collect();
     assert_eq!(received, BTreeSet::from_iter(channels));

@@ -1,5 +1,5 @@
-//! Several servers on one machine with nothing configured: their names, ports and data folders, how
-//! they are found, and what a crash leaves.
+//! Starting several unconfigured servers on one machine: default names, ports and data directories,
+//! lookup by `status` and `shutdown`, and cleanup after a crash.
 #![allow(clippy::unwrap_used)]
 
 use hubbub_tests::{binaries, prerequisite, program, wait, Cluster, Encoding, Program};
@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
-/// A user who starts servers without options: with a home and a run folder of this test alone.
+/// A user account with its own temporary data and runtime directories.
 struct User {
     dir: tempfile::TempDir,
-    /// The environment variable that leads to the run folder.
+    /// The environment variable that selects the runtime directory.
     run_dir_variable: &'static str,
 }
 
-/// A server that this user has started; killed when it is dropped.
+/// A server process that is killed on drop.
 struct Server {
     child: Child,
     log: PathBuf,
@@ -41,7 +41,7 @@ impl User {
         command
     }
 
-    /// Starts servers at the same moment, on free ports unless the options say otherwise.
+    /// Starts one server per argument list, concurrently, and waits until all are ready.
     fn start_all(&self, arg_lists: &[&[&str]]) -> Vec<Server> {
         let started = arg_lists.iter().map(|args| {
             let id = unique_file_name();
@@ -52,7 +52,7 @@ impl User {
             let server = Server { child: command.spawn().unwrap(), log, ready: Value::Null };
             (server, ready)
         });
-        // All of them, before any is waited for.
+        // Spawn every server before waiting for the first.
         let started: Vec<_> = started.collect();
         let wait = |(mut server, ready): (Server, PathBuf)| {
             server.ready = wait::until("a server", || {
@@ -78,7 +78,7 @@ impl User {
         (output.status.code(), text(output.stdout), text(output.stderr))
     }
 
-    /// Sets a server's greeting, which needs the operator token.
+    /// Sets a server's welcome message, which requires the operator token.
     fn set_welcome(&self, addr: &str, run_dir: &str) -> program::Finished {
         let mut command = program::hubbub_command();
         command.env("XDG_DATA_HOME", self.dir.path()).env("HUBBUB_RUN_DIR", self.dir.path().join(run_dir));
@@ -91,7 +91,7 @@ impl User {
     }
 }
 
-/// Ports that nobody else has.
+/// Options that make the server bind ephemeral ports.
 const FREE_PORTS: [&str; 4] = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"];
 
 impl Server {
@@ -111,7 +111,7 @@ impl Server {
         std::fs::read_to_string(&self.log).unwrap()
     }
 
-    /// Waits until it has written this, and gives all that it has written.
+    /// Waits until the log contains `text` and returns the whole log.
     fn wait_for_log(&self, text: &str) -> String {
         wait::until(text, || Some(self.log()).filter(|log| log.contains(text)))
     }
@@ -133,19 +133,21 @@ impl Drop for Server {
     }
 }
 
-/// A name for a file that no other has.
+/// Returns a file name that is unique within this process.
 fn unique_file_name() -> String {
     use std::sync::atomic::{AtomicU32, Ordering};
     static NEXT: AtomicU32 = AtomicU32::new(0);
     format!("server-{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
+/// Counts the servers registered in the runtime directory.
 fn registered_servers(user: &User) -> usize {
     let files = std::fs::read_dir(user.dir.path().join("run")).unwrap();
     files.filter(|file| file.as_ref().unwrap().file_name().to_string_lossy().contains(".json")).count()
 }
 
-/// Runs the current test again in a network namespace, where the default ports are free. Returns `Some` only in that run.
+/// Re-runs the current test in a network namespace, where the default ports are free. Returns
+/// `Some` only in the child process.
 fn isolated() -> Option<()> {
     const CHILD: &str = "STARTING_ISOLATED";
     if std::env::var_os(CHILD).is_some() {
@@ -197,7 +199,7 @@ fn second_server_gets_own_name_ports_and_directory() {
 fn busy_port_is_skipped_unless_explicitly_configured() {
     let Some(()) = isolated() else { return };
     let user = User::new();
-    // One is enough: the peer port is one number for both protocols.
+    // Binding UDP is enough, because the peer port must be free for both TCP and UDP.
     let client = std::net::TcpListener::bind("127.0.0.1:7411").unwrap();
     let udp = std::net::UdpSocket::bind("127.0.0.1:7412").unwrap();
     let server = user.start(&[]);
@@ -236,7 +238,7 @@ fn explicit_name_must_be_unique_within_cluster() {
         assert!(stderr.contains(&expected), "no {expected} in {stderr}");
     }
     assert!(user.data_dir().join("alpha/operator.token").exists(), "a given name has a folder of its own");
-    // Strangers may be called alike.
+    // Servers of different clusters may share a name.
     let other = user.start_on_free_ports(&["--name", "alpha", "--cluster", "blue", "--data-dir", "blue"]);
     assert_eq!(other.name(), "alpha");
 }
@@ -302,7 +304,7 @@ fn status_lists_all_servers_and_shutdown_requires_name() {
 
 #[test]
 fn shutdown_lists_remaining_servers_or_stops_whole_cluster() {
-    // Only with the default run folder does a plain `shutdown` choose the first server.
+    // A plain `shutdown` selects the first server only in the default runtime directory.
     let user = User { run_dir_variable: "XDG_RUNTIME_DIR", ..User::new() };
     std::fs::create_dir(user.dir.path().join("run")).unwrap();
     let mut servers = [(); 3].map(|()| user.start_on_free_ports(&[]));
@@ -369,7 +371,7 @@ fn cli_finds_operator_token_for_wildcard_listener() {
         let server = user.start(&["--listen", listen, "--peer-listen", "127.0.0.1:0", "--insecure"]);
         let addr = format!("{host}:{}", server.addr("client_addr").port());
         user.set_welcome(&addr, "run").ok();
-        // A service that started without the user's environment has another run folder.
+        // A service started without the user's environment has a different runtime directory.
         user.set_welcome(&addr, "absent").ok();
     }
 }
@@ -388,8 +390,8 @@ fn operator_token_is_not_sent_to_impostor() {
     }
 }
 
-/// A program that passes everything on to a hub and back, and so says what only that hub can know. Returns its
-/// address, and what its clients have sent.
+/// Starts a man-in-the-middle proxy, whose replies are indistinguishable from those of `hub`.
+/// Returns its address and the bytes that its clients have sent.
 fn start_impostor(hub: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (addr, captured) = (listener.local_addr().unwrap(), Arc::<Mutex<Vec<u8>>>::default());

@@ -1,16 +1,19 @@
-//! The structure that ARCHITECTURE.md promises: which folder may import which, and no large circles of files that
-//! import each other. It reads the sources: `use` lines and paths in the code.
+//! Enforces the module layering in ARCHITECTURE.md and limits the size of import cycles.
+//!
+//! Imports are found by scanning the sources for `use` declarations and qualified paths.
 
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// Files that may import each other in a circle, at the most.
+/// The maximum number of files in an import cycle.
 const MAX_CYCLE_SIZE: usize = 8;
 
-/// What each part of `server/src` may import of the others. `app`, `start` and `main` may import everything, and
-/// everything may import what is not listed (`rt`, `files`, `logging`).
+/// The other top-level modules that each module of `server/src` may import.
+///
+/// `app`, `start` and `main` may import anything. Unlisted modules (`rt`, `files`, `logging`) may
+/// be imported anywhere.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("access", &[]),
     ("net", &[]),
@@ -25,15 +28,14 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("control", &["config", "cluster"]),
 ];
 
-/// One source file of a crate.
 struct SourceFile {
-    /// Its module, such as `["net", "writer"]`.
+    /// The module path, such as `["net", "writer"]`.
     module: Vec<String>,
-    /// The paths of the same crate that it names.
+    /// The crate-internal paths that the file references.
     paths: Vec<Vec<String>>,
 }
 
-/// The files of the crate whose root is `root`, by their paths. Tests do not count.
+/// Parses all source files, except tests, of the crate whose root file is `root`.
 fn source_files(root: &Path) -> BTreeMap<PathBuf, SourceFile> {
     let dir = root.parent().unwrap();
     let mut files = BTreeMap::new();
@@ -69,8 +71,10 @@ fn parse_file(root: &Path, path: &Path) -> SourceFile {
     SourceFile { module, paths }
 }
 
-/// Where paths into the crate begin in some code, and the module that they begin in. A path may also begin with a
-/// module that the file itself declares.
+/// Returns the offset of each crate-internal path in `code`, with the module that the path is
+/// relative to.
+///
+/// Such a path starts with `crate`, `super`, `self` or the name of a submodule.
 fn path_starts(code: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
     let mut starts = Vec::new();
     let is_mid_path = |offset: usize| {
@@ -104,7 +108,8 @@ fn path_starts(code: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
     starts
 }
 
-/// Reads a path with its braces: `a::{b, c::d}` is `a::b` and `a::c::d`.
+/// Expands the use tree at the start of `code` into `paths`, so that `a::{b, c::d}` yields `a::b`
+/// and `a::c::d`. Returns the number of bytes consumed.
 fn expand_use_tree(code: &str, base: Vec<String>, paths: &mut Vec<Vec<String>>) -> usize {
     let (mut path, mut offset) = (base, 0);
     loop {
@@ -138,7 +143,7 @@ fn expand_use_tree(code: &str, base: Vec<String>, paths: &mut Vec<Vec<String>>) 
     }
 }
 
-/// Which files each file imports.
+/// Maps each file to the files that it imports.
 fn import_graph(files: &BTreeMap<PathBuf, SourceFile>) -> BTreeMap<&PathBuf, BTreeSet<&PathBuf>> {
     let by_module: BTreeMap<&[String], &PathBuf> =
         files.iter().map(|(path, file)| (file.module.as_slice(), path)).collect();
@@ -153,7 +158,7 @@ fn import_graph(files: &BTreeMap<PathBuf, SourceFile>) -> BTreeMap<&PathBuf, BTr
         .collect()
 }
 
-/// Everything that is reached from a file.
+/// Returns the files that `from` imports, directly or transitively.
 fn reachable_from<'a>(
     from: &'a PathBuf,
     imports: &BTreeMap<&'a PathBuf, BTreeSet<&'a PathBuf>>,
@@ -235,7 +240,7 @@ fn protocols_do_not_import_each_other() {
     for (path, file) in &files {
         let Some(own) = protocol(&file.module) else { continue };
         for other in file.paths.iter().filter_map(|path| protocol(path)) {
-            // What the older systems have in common is in the folder's own file.
+            // Code shared by the legacy protocols is defined in the `legacy` module itself.
             let is_item = |rest: &str| !rest.contains(char::is_lowercase);
             let is_shared = own.starts_with("legacy/") && other.strip_prefix("legacy/").is_some_and(is_item);
             assert!(other == own || is_shared, "{} imports {other}", path.display());
@@ -243,7 +248,8 @@ fn protocols_do_not_import_each_other() {
     }
 }
 
-/// Every message of a client is published by `operations/publish.rs`, where the caller's rights are checked.
+/// All client messages must pass through `operations/publish.rs`, which checks the caller's
+/// permissions.
 #[test]
 fn publishing_has_single_entry_point() {
     let dir = workspace_root().join("server/src");

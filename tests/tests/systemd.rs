@@ -1,5 +1,6 @@
-//! What systemd and the server tell each other, and what a reload does. These tests stand in for systemd: they speak its
-//! side of the protocol (sd_notify(3), sd_listen_fds(3)).
+//! Integration with systemd, and configuration reloads.
+//!
+//! The tests implement systemd's side of sd_notify(3) and sd_listen_fds(3).
 
 use hubbub_tests::{hub, wait, Encoding};
 use rustix::process::Signal;
@@ -10,10 +11,12 @@ use std::os::unix::net::UnixDatagram;
 use std::process::Child;
 use std::time::Instant;
 
-/// Passes the socket at standard input on, as systemd does: with the number 3.
+/// A wrapper command that passes the socket on standard input as file descriptor 3, as systemd
+/// does.
 const SOCKET_ACTIVATION: [&str; 4] = ["sh", "-c", "LISTEN_PID=$$ LISTEN_FDS=1 exec \"$@\" 3<&0 </dev/null", "sh"];
 
-/// Whoever runs the tests may have started them with `nohup`, which the server would respect.
+/// A wrapper command that restores the default SIGHUP action. Under `nohup`, the server would
+/// ignore the signal.
 const RESET_SIGHUP: [&str; 2] = ["env", "--default-signal=HUP"];
 
 #[test]
@@ -57,7 +60,7 @@ fn socket_activation_accepts_connections_across_restart() {
         command.stdin(OwnedFd::from(listener.try_clone().expect("a copy"))).spawn().expect("a server")
     };
     for _ in 0..2 {
-        // Before the server runs.
+        // Connect before the server starts.
         let mut client = TcpStream::connect(addr).expect("a connection");
         client.write_all(b"ping\n").expect("room");
         let mut server = start();

@@ -37,7 +37,8 @@ impl Fixture {
         Fixture { version, source, manifest, root }
     }
 
-    /// Returns the SQL dump of a server. Its channels `team.…` become `téam.…`, spelled as those versions stored them.
+    /// Returns a server's SQL dump, with the channels `team.…` renamed to `téam.…` in the encoding
+    /// that those versions stored.
     fn dump(&self, server: &str) -> String {
         let dump = fs::read_to_string(self.source.join(format!("{server}.sql"))).unwrap();
         dump.replace("team.", "t%C3%A9am.").replace("team/", "téam/")
@@ -48,7 +49,7 @@ impl Fixture {
         fs::create_dir_all(&directory).unwrap();
         let dump = self.dump(server);
         let database = rusqlite::Connection::open(directory.join("hubbub.db")).unwrap();
-        // The tables are in alphabetical order.
+        // The dump has its tables in alphabetical order, not in dependency order.
         database.execute_batch(&format!("PRAGMA foreign_keys = OFF; {dump}")).unwrap();
     }
 
@@ -63,7 +64,7 @@ impl Fixture {
         self.manifest["tokens"][label].as_str().unwrap()
     }
 
-    /// Checks a single server, and that a second start still finds what the first one has upgraded.
+    /// Checks the upgraded data on a single server, then again after a restart.
     fn check_standalone(&self, server: impl Fn() -> Builder) {
         let mut hub = server().start();
         self.check_access(&hub);
@@ -129,7 +130,8 @@ impl Fixture {
         assert!(history(hub, "téam.old").is_empty());
     }
 
-    /// The key that 0.2.0 has stored names no account, so it must not suppress the message of one.
+    /// Keys stored by 0.2.0 are not scoped to an account, so they must not deduplicate an account's
+    /// messages.
     fn check_idempotency_key(&self, hub: &Hub) {
         let publish = json!({"op": "publish", "channel": "téam.ops", "data": "again", "once": "build-512"});
         let ids =
@@ -201,11 +203,12 @@ fn history(hub: &Hub, channel: &str) -> Vec<Value> {
     messages.map(|message| message["data"].clone()).collect()
 }
 
-/// Selects the channels that still have the retention of the fixture.
+/// An SQL condition that matches the channels whose retention is unchanged from the fixture.
 const SAME_RETENTION: &str = "kept AND (name = 'audit' AND keep_ms IS NULL
     OR name = 'téam.ops' AND keep_ms = 3153600000000 AND keep_bytes = 1048576)";
 
-/// The versions that have fixtures of a single server. The second is a commit, the first in which servers share a database.
+/// The versions with single-server fixtures. `72804867` is the first commit in which servers share
+/// a database.
 const VERSIONS: [&str; 2] = ["0.2.0", "72804867"];
 
 #[test]
@@ -328,13 +331,14 @@ fn cluster_does_not_start_empty_after_default_cluster_upgrade() {
         assert!(log.contains("may have the data and accounts of this cluster"), "{log}");
     };
 
-    // While the other server runs, this one gets another data directory.
+    // While the default cluster's server runs, the other server is assigned a different data
+    // directory.
     let default_server = unnamed("hubbub").start();
     assert_start_fails();
     default_server.kill();
     assert_start_fails();
 
-    // Each of the two fixes that the error names.
+    // Apply each of the two fixes that the error suggests.
     let marker = fs::read_to_string(base.join("store")).unwrap();
     fs::write(base.join("store"), format!("{marker}cluster-known\n")).unwrap();
     unnamed("red").start().kill();
@@ -358,12 +362,12 @@ fn single_default_directory_is_adopted_and_several_require_merge() {
             fixture.load_sqlite(server);
             fs::rename(root.join(server), root.join("hubbub").join(server)).unwrap();
         }
-        // The harness reads the operator token from there.
+        // The harness reads the operator token from `data_dir`.
         let server = |name: &str| {
             fixture.server(name).default_data_dir(root).data_dir(&root.join("hubbub").join(name))
         };
 
-        // Only its own server adopts a file, because it may belong to another cluster.
+        // A server adopts only its own file, because the others may belong to another cluster.
         assert!(server("gamma").try_start().err().unwrap().contains("hubbubd migrate"));
         if servers.len() > 1 {
             assert!(server("alpha").try_start().err().unwrap().contains("hubbubd migrate"));

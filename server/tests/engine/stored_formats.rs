@@ -1,4 +1,6 @@
-//! Pins the stored form of messages in the durable queue. Databases hold these bytes: add cases, and never change one.
+//! Pins the storage format of messages in the durable queue.
+//!
+//! Existing databases contain these bytes, so add new cases but never change existing ones.
 
 #![allow(clippy::unwrap_used)]
 
@@ -13,7 +15,8 @@ use serde::Serialize;
 const TEXT: Payload<'_> = Payload::Text("1");
 const JSON: Payload<'_> = Payload::Json("1");
 
-/// Decodes each form of a message after an envelope's `fields`, and checks that it is encoded in the current form.
+/// Checks that every stored message format decodes when appended to an envelope's `fields`, and
+/// re-encodes in the current format.
 #[track_caller]
 fn check_round_trip<T: Serialize + DeserializeOwned>(fields: &str) {
     let reply = Item { headers: Some(r#"{"a":"b"}"#), reply: Some("r".into()), ..Item::new(TEXT) };

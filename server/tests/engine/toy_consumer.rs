@@ -1,4 +1,5 @@
-//! A consumer needs no socket: only a database, and the engine.
+//! Verifies that an in-process task can publish, read history and consume queues through the
+//! engine, without a socket.
 
 #![allow(clippy::unwrap_used)]
 
@@ -22,7 +23,7 @@ use hubbub_store::{Record, Sqlite};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Starts a server without a listener, whose channels are all durable.
+/// Starts a server that has no listener and only durable channels.
 fn start() -> (Server, Arc<Writer>) {
     let (services, access) = (Arc::<Services>::default(), AccessControl::allow_all().into());
     let cluster = ServerManager::new("alpha", uuid::Uuid::now_v7(), Now::read(), services.clone(), access);
@@ -39,7 +40,7 @@ fn start() -> (Server, Arc<Writer>) {
     (Server::new(hub, services, cluster.into(), Some(store)), writer)
 }
 
-/// Reads to the end, in pages of three messages.
+/// Reads all matching messages, in pages of three.
 fn read_all(engine: &Engine, filter: &str, seek: Seek) -> Vec<(MessageId, Message<'static>)> {
     let (entries, next) = block_on(engine.read(Pattern::parse(filter).unwrap(), seek, 3, 0)).unwrap();
     let rest = next.map(|next| read_all(engine, filter, next)).unwrap_or_default();

@@ -1,5 +1,7 @@
-//! The memberships of many servers on one simulated network. Servers start, stand still, die and restart; each
-//! records its events with the time.
+//! A cluster of membership state machines on a simulated network.
+//!
+//! Servers can be started, suspended, killed and restarted. Each one records its events with
+//! timestamps.
 
 use super::{Network, Conditions};
 use hubbub_hub::Now;
@@ -12,31 +14,28 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use uuid::Uuid;
 
-/// The start of every simulation, in milliseconds since 1970.
+/// The wall-clock start time of every simulation, as Unix time in milliseconds.
 pub const EPOCH_MS: i64 = 1_777_627_800_000;
 
-/// One server: an address, and the current run there.
+/// A simulated server, which keeps its address across restarts.
 pub struct SimServer {
-    /// Its membership; `None` if it died.
+    /// The current incarnation's membership state, or `None` if the server was killed.
     pub membership: Option<Membership>,
-    /// Its address, the same for every run.
     pub addr: SocketAddr,
-    /// Its events, with the time since the start.
+    /// The emitted events, each with the time since the simulation started.
     pub events: Vec<(Duration, Event)>,
-    /// How far its wall clock is off, in milliseconds.
+    /// The skew of the server's wall clock.
     pub clock_skew_ms: i64,
     suspended: bool,
     socket_buffer: Vec<(SocketAddr, Vec<u8>)>,
     deadline: Option<Instant>,
 }
 
-/// Servers on a network.
+/// A set of servers and the network between them.
 pub struct SimCluster {
-    /// The network between them.
     pub network: Network,
-    /// The servers, by number.
     pub servers: Vec<SimServer>,
-    /// The last packets sent, if they are wanted: `(from, to, packet)`.
+    /// If set, records every sent packet as `(from, to, packet)`.
     pub captured: Option<Vec<(SocketAddr, SocketAddr, Vec<u8>)>>,
     seed: u64,
     incarnations: u64,
@@ -45,18 +44,18 @@ pub struct SimCluster {
     deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
 }
 
-/// The address of a server by its number.
+/// Returns the peer address of the server with this index.
 pub fn addr(server: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, (server / 250) as u8, (server % 250) as u8 + 1], 7001))
 }
 
-/// The keys that all servers have.
+/// Returns the cluster's shared key ring.
 pub fn keys() -> KeyRing {
     KeyRing::new("lab", &["a secret".to_owned()])
 }
 
 impl SimCluster {
-    /// Starts this many servers. All have server 0 as their seed.
+    /// Starts `servers` servers, each with server 0 as its seed.
     pub fn start(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
         let mut cluster = SimCluster {
             network: Network::new(seed, conditions),
@@ -83,7 +82,7 @@ impl SimCluster {
         cluster
     }
 
-    /// Starts this many servers, which already know each other.
+    /// Starts `servers` servers with fully populated member tables.
     pub fn start_converged(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
         let mut cluster = SimCluster::start(seed, servers, conditions);
         let members: Vec<Member> = (0..servers).map(|s| cluster.membership(s).me().clone()).collect();
@@ -94,7 +93,7 @@ impl SimCluster {
         cluster
     }
 
-    /// Starts a new run of a server, with these seeds.
+    /// Starts a new incarnation of a server, which announces itself to `seeds`.
     pub fn start_server(&mut self, server: usize, seeds: &[usize]) {
         self.incarnations += 1;
         let now = self.now(server);
@@ -120,18 +119,19 @@ impl SimCluster {
         self.apply_effects(server);
     }
 
-    /// Kills a server without a goodbye.
+    /// Kills a server without notifying its peers.
     pub fn kill(&mut self, server: usize) {
         self.servers[server].membership = None;
         self.servers[server].deadline = None;
     }
 
-    /// Suspends the process, as SIGSTOP does. Its socket collects packets.
+    /// Suspends a server, like SIGSTOP. Incoming packets are buffered.
     pub fn suspend(&mut self, server: usize) {
         self.servers[server].suspended = true;
     }
 
-    /// Resumes the process. It sees either the new time first, or the collected packets.
+    /// Resumes a server. `timeout_first` selects whether it handles its timers before the buffered
+    /// packets.
     pub fn resume(&mut self, server: usize, timeout_first: bool) {
         self.servers[server].suspended = false;
         if timeout_first {
@@ -145,7 +145,7 @@ impl SimCluster {
         self.with_membership(server, |membership, now| membership.handle_timeout(now));
     }
 
-    /// Calls a membership and carries out its effects.
+    /// Calls `call` on a server's membership and applies the resulting effects.
     pub fn with_membership<R>(&mut self, server: usize, call: impl FnOnce(&mut Membership, Now) -> R) -> R {
         let now = self.now(server);
         let result = call(self.servers[server].membership.as_mut().expect("it lives"), now);
@@ -175,7 +175,7 @@ impl SimCluster {
         }
     }
 
-    /// Advances the time.
+    /// Advances the simulation by `duration`.
     pub fn run_for(&mut self, duration: Duration) {
         let end = self.start + self.time + duration;
         loop {
@@ -201,7 +201,7 @@ impl SimCluster {
         self.time = end - self.start;
     }
 
-    /// Delivers a packet, whoever sent it.
+    /// Delivers a packet to the server at `to`, bypassing the network.
     pub fn deliver(&mut self, from: SocketAddr, to: SocketAddr, packet: &[u8]) {
         let octets = match to {
             SocketAddr::V4(to) => to.ip().octets(),
@@ -223,8 +223,8 @@ impl SimCluster {
         }
     }
 
-    /// Advances the time in steps of 50 ms until a condition holds. Returns how long that took, or `None` at the
-    /// limit.
+    /// Advances in 50 ms steps until `condition` holds. Returns the elapsed time, or `None` on
+    /// timeout.
     pub fn run_until(&mut self, timeout: Duration, condition: impl Fn(&SimCluster) -> bool) -> Option<Duration> {
         let start = self.time;
         while !condition(self) {
@@ -236,30 +236,30 @@ impl SimCluster {
         Some(self.time - start)
     }
 
-    /// The membership of a running server.
+    /// Returns a running server's membership.
     pub fn membership(&self, server: usize) -> &Membership {
         self.servers[server].membership.as_ref().expect("it lives")
     }
 
-    /// The current run of a server.
+    /// Returns the run ID of a server's current incarnation.
     pub fn id(&self, server: usize) -> Uuid {
         self.membership(server).me().id
     }
 
-    /// The state of another server's current or last run, as this one sees it.
+    /// Returns the state of `other`'s latest incarnation in `server`'s member table.
     pub fn state_of(&self, server: usize, other: usize) -> Option<State> {
         let is_other = |m: &&hubbub_server::cluster::membership::MemberRef<'_>| m.member.peer_addr == addr(other);
         let members: Vec<_> = self.membership(server).members().collect();
         members.iter().filter(is_other).max_by_key(|m| (m.member.id, m.member.generation)).map(|m| m.state)
     }
 
-    /// The addresses of the members that a server considers alive.
+    /// Returns the addresses of the members that `server` considers alive or suspect.
     pub fn view(&self, server: usize) -> BTreeSet<SocketAddr> {
         let is_live = |state| matches!(state, State::Alive | State::Suspect);
         self.membership(server).members().filter(|m| is_live(m.state)).map(|m| m.member.peer_addr).collect()
     }
 
-    /// Whether all running servers see exactly each other.
+    /// Returns `true` if every active server's view contains exactly the active servers.
     pub fn is_converged(&self) -> bool {
         let active = self.active_servers();
         let all: BTreeSet<_> = active.iter().map(|server| addr(*server)).collect();
@@ -270,29 +270,28 @@ impl SimCluster {
         })
     }
 
-    /// The servers that run and are not suspended.
+    /// Returns the servers that are running and not suspended.
     pub fn active_servers(&self) -> Vec<usize> {
         let is_live = |s: &usize| self.servers[*s].membership.is_some() && !self.servers[*s].suspended;
         (0..self.servers.len()).filter(is_live).collect()
     }
 
-    /// How often a server declared another one down.
+    /// Returns the number of `Down` events recorded by all servers.
     pub fn down_event_count(&self) -> usize {
         let down = |e: &&(Duration, Event)| matches!(e.1, Event::Down { .. });
         self.servers.iter().map(|node| node.events.iter().filter(down).count()).sum()
     }
 
-    /// Clears the recorded events.
     pub fn clear_events(&mut self) {
         self.servers.iter_mut().for_each(|node| node.events.clear());
     }
 
-    /// The time since the start.
+    /// Returns the time since the simulation started.
     pub fn time(&self) -> Duration {
         self.time
     }
 
-    /// Both clocks, as a server sees them.
+    /// Returns the monotonic and wall-clock time on `server`.
     pub fn now(&self, server: usize) -> Now {
         let skew = self.servers.get(server).map_or(0, |node| node.clock_skew_ms);
         Now { instant: self.start + self.time, unix_ms: EPOCH_MS + self.time.as_millis() as i64 + skew }

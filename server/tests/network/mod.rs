@@ -1,8 +1,9 @@
-//! A simulated network with its own clock. Packets are delayed, lost, duplicated and reordered at random, by a
-//! seed, and links can be cut in one direction. It does not look at the packets. `fleet` connects memberships with
-//! it.
+//! A deterministic simulated datagram network.
+//!
+//! Packets are delayed, dropped, duplicated and reordered according to a seeded RNG, and links can
+//! be cut in either direction.
 
-#![allow(dead_code)] // each test and benchmark uses a part of it
+#![allow(dead_code)] // each test and benchmark uses only a subset
 
 pub mod fleet;
 
@@ -11,14 +12,12 @@ use std::collections::{BTreeSet, BinaryHeap};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// How the network treats packets.
+/// The latency, loss and duplication of a network.
 #[derive(Clone, Copy, Debug)]
 pub struct Conditions {
-    /// The shortest and the longest delay of a packet. Random delays reorder packets.
+    /// The minimum and maximum packet delay. Varying delays reorder packets.
     pub delay: (Duration, Duration),
-    /// How many of 10,000 packets are lost.
     pub loss_per_10k: u32,
-    /// How many of 10,000 packets are duplicated.
     pub duplicates_per_10k: u32,
 }
 
@@ -28,22 +27,19 @@ impl Default for Conditions {
     }
 }
 
-/// One delivered packet.
+/// A packet in flight, ordered by arrival time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Delivery {
     at: Instant,
     sequence: u64,
-    /// The sender.
     pub from: SocketAddr,
-    /// The receiver.
     pub to: SocketAddr,
-    /// The content.
     pub packet: Vec<u8>,
 }
 
-/// The packets in flight, and the links that are cut.
+/// The packets in flight and the set of cut links.
 pub struct Network {
-    /// May be changed at any time, and applies to packets sent afterwards.
+    /// Changes apply only to packets sent afterward.
     pub conditions: Conditions,
     rng: fastrand::Rng,
     cut: BTreeSet<(SocketAddr, SocketAddr)>,
@@ -52,13 +48,12 @@ pub struct Network {
 }
 
 impl Network {
-    /// A network whose random numbers come from a seed.
     pub fn new(seed: u64, conditions: Conditions) -> Network {
         let (cut, in_flight) = (BTreeSet::new(), BinaryHeap::new());
         Network { conditions, rng: fastrand::Rng::with_seed(seed), cut, in_flight, sequence: 0 }
     }
 
-    /// Sends a packet, which may get lost.
+    /// Sends a packet, subject to the current conditions.
     pub fn send(&mut self, now: Instant, from: SocketAddr, to: SocketAddr, packet: Vec<u8>) {
         let Conditions { delay: (min_delay, max_delay), loss_per_10k, duplicates_per_10k } = self.conditions;
         if self.cut.contains(&(from, to)) || self.rng.u32(0..10_000) < loss_per_10k {
@@ -78,12 +73,12 @@ impl Network {
         self.in_flight.clear();
     }
 
-    /// When the next packet arrives.
+    /// Returns the arrival time of the next packet.
     pub fn next_arrival(&self) -> Option<Instant> {
         self.in_flight.peek().map(|Reverse(delivery)| delivery.at)
     }
 
-    /// The next packet that has arrived by now.
+    /// Removes and returns the next packet that has arrived by `now`.
     pub fn pop_arrived(&mut self, now: Instant) -> Option<Delivery> {
         self.next_arrival().filter(|at| *at <= now)?;
         self.in_flight.pop().map(|Reverse(delivery)| delivery)
@@ -101,7 +96,7 @@ impl Network {
         }
     }
 
-    /// Whether a link is cut in this direction.
+    /// Returns `true` if the link is cut in this direction.
     pub fn is_cut(&self, from: SocketAddr, to: SocketAddr) -> bool {
         self.cut.contains(&(from, to))
     }

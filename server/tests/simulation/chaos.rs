@@ -1,4 +1,4 @@
-//! The chaotic phase: clients act at random, and machines, processes and the network fail at random.
+//! The fault injection phase: random client actions, and random host, process and network failures.
 
 use crate::network::Conditions;
 use crate::people::Role;
@@ -13,7 +13,7 @@ const PATTERNS: [&str; 8] = ["ops", "web", "a.b", "a.*", "a.>", ">", "*", "x.*"]
 pub const GROUPS: [&str; 2] = ["red", "blue"];
 const SERVICES: [&str; 3] = ["upper", "lower", "count"];
 const NAMES: [&str; 4] = ["ann", "bob", "cyd", "dan"];
-/// Clients of one server, not counting the watchers.
+/// The maximum number of clients per server.
 const MAX_CLIENTS: usize = 6;
 
 fn addr(host: usize, addr_changes: u8) -> SocketAddr {
@@ -25,7 +25,7 @@ impl World {
         (!items.is_empty()).then(|| items[self.rng.usize(0..items.len())])
     }
 
-    /// Starts the servers, some at once and some later.
+    /// Starts three to five servers at staggered times.
     pub fn start_cluster(&mut self) {
         let host_count = self.rng.usize(3..6);
         for index in 0..host_count {
@@ -47,12 +47,12 @@ impl World {
         self.run_for(2 * SEC);
     }
 
-    /// The current addresses of all servers, as seeds for a new one.
+    /// Returns the current addresses of all hosts, for use as seeds.
     fn addrs(&self) -> Vec<SocketAddr> {
         self.hosts.iter().map(|host| host.addr).collect()
     }
 
-    /// Runs some seconds of chaos.
+    /// Runs 8 to 15 seconds of random actions and faults.
     pub fn run_chaos(&mut self) {
         let end = self.time + self.rng.u64(8..16) * SEC;
         let mean_action_interval = self.rng.u64(30..200) * MS;
@@ -80,7 +80,7 @@ impl World {
         self.pick(&candidates)
     }
 
-    /// Lets a random client do something random.
+    /// Performs a random action as a random client.
     fn random_action(&mut self) {
         let plain = |role: &Role| *role == Role::Plain;
         let plain_or_member = |role: &Role| matches!(role, Role::Plain | Role::Member(_));
@@ -199,7 +199,7 @@ impl World {
         self.send_command(client_idx, &format!(r#""op":"serve","service":"{service}","about":"what it says""#));
     }
 
-    /// Causes a random fault of a machine, a process or the network.
+    /// Injects a random host, process or network fault.
     fn inject_fault(&mut self) {
         let active = self.active_hosts();
         match self.rng.u32(0..100) {
@@ -261,7 +261,7 @@ impl World {
         }
     }
 
-    /// Restarts a dead server, at the same or another address.
+    /// Restarts a random dead server, sometimes at a new address.
     fn restart_one(&mut self) {
         let dead: Vec<usize> = (0..self.hosts.len()).filter(|p| self.process(*p).is_none()).collect();
         let Some(host) = self.pick(&dead) else { return };
@@ -274,7 +274,7 @@ impl World {
         self.start_server(host, &seeds);
     }
 
-    /// Repairs everything.
+    /// Repairs the network, resumes suspended servers and restarts some of the dead ones.
     pub fn heal(&mut self) {
         trace!(self, "everything heals");
         self.is_healed = true;

@@ -1,5 +1,4 @@
-//! Invariants: what must never happen, whatever the network does. Everything that a client or a server receives is
-//! checked.
+//! Safety invariants, which are checked on every message that a client or a server receives.
 
 use crate::people::Role;
 use crate::world::{trace, World};
@@ -8,28 +7,28 @@ use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use uuid::Uuid;
 
-/// What one client has received.
+/// The delivery history of one client.
 #[derive(Default)]
 pub struct DeliveryLog {
     /// The last `seq`, by origin and channel.
     last_seq: HashMap<(String, String), u64>,
-    /// The last of a publisher's own numbers, by publisher and channel.
+    /// The last payload counter, by publisher and channel.
     last_counter: HashMap<(u64, String), u64>,
-    /// For a watcher: whether each client is connected, as the events say.
+    /// For a watcher, whether each client is connected according to the events received.
     pub connected: BTreeMap<Uuid, bool>,
-    /// Messages that it missed, according to gaps in `seq`.
+    /// The number of missed messages, according to gaps in `seq`.
     pub missed: u64,
 }
 
-/// What all clients together have received.
+/// The delivery history across all clients.
 #[derive(Default)]
 pub struct Checks {
     pub clients_by_id: HashMap<Uuid, usize>,
-    /// What was delivered to a group: its name, origin, channel, `seq`.
+    /// Deliveries to groups, as `(group, origin, channel, seq)`.
     group_deliveries: HashSet<(&'static str, String, String, u64)>,
     direct_deliveries: HashSet<(u64, usize)>,
     pub last_direct: u64,
-    /// How many messages were received, to notice a simulation in which nothing happens.
+    /// The total number of received messages, to detect a vacuous simulation.
     pub messages: u64,
 }
 
@@ -38,7 +37,7 @@ fn text(value: &Value) -> String {
 }
 
 impl World {
-    /// Checks a run from another server: all messages must have been published there.
+    /// Checks that every message in a batch from a peer was published on that peer.
     pub fn check_batch(&self, batch: &RemoteBatch<'_>, sender_incarnation: u64) {
         assert!(!batch.channel.starts_with('$'), "{} was sent between servers", batch.channel);
         for item in &batch.items {
@@ -85,7 +84,7 @@ impl World {
         }
     }
 
-    /// Checks an event that a watcher received about a client.
+    /// Checks that a watcher receives alternating opened and closed events for each client.
     fn check_client_event(&mut self, client_idx: usize, channel: &str, data: &Value) {
         let Some(id) = data["client_id"].as_str().and_then(|id| Uuid::parse_str(id).ok()) else { return };
         let client = self.checks.clients_by_id.get(&id).copied();
@@ -106,7 +105,7 @@ impl World {
     pub fn check_direct_message(&mut self, client_idx: usize, event: &Value) {
         let number = event["data"]["d"].as_u64().expect("a number");
         trace!(self, "client {client_idx} receives direct message {number}");
-        // Several connections may have one name. Each gets the message once.
+        // Several connections may share a name, and each receives the message once.
         assert!(self.checks.direct_deliveries.insert((number, client_idx)), "direct message {number} came twice");
     }
 }

@@ -1,4 +1,4 @@
-//! What must be true again after all faults are repaired.
+//! Liveness checks, which must hold once all faults are repaired.
 
 use crate::chaos::{CHANNELS, GROUPS};
 use crate::people::Role;
@@ -15,28 +15,27 @@ use std::ops::Bound;
 use std::sync::Arc;
 use uuid::Uuid;
 
-/// How long the servers may take to agree again.
 const CONVERGENCE_TIMEOUT: u64 = 10 * SEC;
 
 fn channels(server: &Server) -> Vec<Arc<Channel>> {
     server.hub.channels.list_from(Bound::Unbounded, usize::MAX)
 }
 
-/// All channels and patterns that others need to know if they have subscribers.
+/// Returns the channels and patterns whose interest is replicated to peers.
 fn patterns(server: &Server) -> Vec<Pattern> {
     let literals = channels(server).into_iter().map(|channel| Pattern::parse(&channel.name).expect("a channel"));
     let all = literals.chain(server.hub.channels.matcher.patterns());
     all.filter(|pattern| !is_server_local(pattern.as_str())).collect()
 }
 
-/// The services that clients of a server offer.
+/// Returns the services offered by a server's clients.
 fn offers(server: &Server) -> Vec<(Arc<str>, Offer)> {
     let all = server.services.offers_after("", usize::MAX).into_iter();
     all.filter_map(|(name, offer)| Some((name, offer?))).collect()
 }
 
 impl World {
-    /// Whether all servers agree on who is alive, which links there are, and what each offers.
+    /// Checks that all servers agree on membership, links and replicated state.
     fn check_converged(&self) -> Result<(), String> {
         let active = self.active_hosts();
         let id = |host: usize| self.process(host).map_or(Uuid::nil(), |process| process.id());
@@ -79,7 +78,7 @@ impl World {
         }
     }
 
-    /// Whether a server knows the truth about another.
+    /// Checks that `host`'s replicas of `remote`'s interest, services and clients are up to date.
     fn check_replicas(&self, host: usize, remote: usize) -> Result<(), String> {
         let (Some(process), Some(other)) = (self.process(host), self.process(remote)) else { return Ok(()) };
         let Some(peer) = process.server.cluster.peers.get(other.id()) else { return Err("no link".into()) };
@@ -113,7 +112,7 @@ impl World {
         Ok(())
     }
 
-    /// Waits until all agree, and then checks everything that clients rely on.
+    /// Waits for convergence and then checks the guarantees that clients rely on.
     pub fn check_healed(&mut self) {
         let elapsed =
             self.run_until(CONVERGENCE_TIMEOUT, World::check_converged).unwrap_or_else(|error| panic!("no agreement in 10 s: {error}"));
@@ -135,7 +134,7 @@ impl World {
         assert!(self.checks.messages > 0, "nothing happened");
     }
 
-    /// Watchers must know exactly who is connected, and have been told about every client that left.
+    /// Checks that each watcher's events reflect exactly the connected clients.
     fn check_watchers(&self) {
         let active = self.active_hosts();
         let open: BTreeSet<Uuid> = active
@@ -163,7 +162,8 @@ impl World {
         }
     }
 
-    /// One message to each channel from each server must reach every subscriber exactly once.
+    /// Checks that a probe published on each channel from each server reaches every subscriber
+    /// exactly once.
     fn check_probes(&mut self, probers: &[usize]) {
         for channel in CHANNELS {
             for &prober in probers {
@@ -220,7 +220,7 @@ impl World {
         reply.get("ok").unwrap_or_else(|| panic!("client {client_idx} was refused: {reply}"))
     }
 
-    /// Lists must show everything exactly once, on every server.
+    /// Checks that `clients` and `who` list every client exactly once on every server.
     fn check_lists(&mut self, probers: &[usize]) {
         let servers: Vec<_> = self.active_hosts().into_iter().filter_map(|host| self.server(host)).collect();
         for &prober in probers {
@@ -257,7 +257,7 @@ impl World {
         }
     }
 
-    /// Every service must answer requests from every server.
+    /// Checks that every service is reachable from every server.
     fn check_services(&mut self, probers: &[usize]) {
         let servers: Vec<_> = self.active_hosts().into_iter().filter_map(|host| self.server(host)).collect();
         let offered: BTreeSet<String> =
@@ -282,7 +282,7 @@ impl World {
         }
     }
 
-    /// Nothing may wait forever.
+    /// Checks that no request or command is still waiting for a reply.
     fn check_nothing_pending(&self) {
         for host in self.active_hosts() {
             let Some(server) = self.server(host) else { continue };

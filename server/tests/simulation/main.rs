@@ -1,10 +1,11 @@
-//! Whole servers on a simulated network: each is a real hub and a real node, with a simulated clock, sockets and
-//! clients. A seed decides everything: which clients come, what they send, what is lost, and which servers die or
-//! stand still. Invariants are checked at every step. At the end all faults are repaired, and everything must be
-//! consistent again.
+//! Deterministic simulation testing of a cluster.
 //!
-//! `HUBBUB_SEED=17 cargo test -p hubbub-server --test simulation` runs one seed and prints every event;
-//! `HUBBUB_SEEDS=20000` runs more seeds.
+//! Each server is a real hub and cluster node with a simulated clock, sockets and clients. A seed
+//! determines the workload and the faults. Invariants are checked at every step; at the end, all
+//! faults are repaired and the cluster must converge.
+//!
+//! Set `HUBBUB_SEED=17` to run one seed and print every event, or `HUBBUB_SEEDS=20000` to run more
+//! seeds.
 
 #![allow(clippy::unwrap_used)]
 
@@ -23,18 +24,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 use world::World;
 
-/// Seeds in an ordinary test run.
+/// The default number of seeds.
 const SEEDS: u64 = 1_000;
-/// One seed in this many is run twice, to check that the simulation is deterministic.
+/// Every nth seed runs twice, to check that the simulation is deterministic.
 const REPEAT_EVERY: u64 = 10;
-/// How many threads share the seeds.
 const THREADS: usize = 2;
 
 fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// Simulates one cluster. Returns a hash of all events.
+/// Simulates one cluster and returns a hash of its trace.
 fn simulate(seed: u64, verbose: bool) -> u64 {
     let mut world = World::new(seed, verbose);
     world.start_cluster();
@@ -44,7 +44,8 @@ fn simulate(seed: u64, verbose: bool) -> u64 {
     world.trace.hash()
 }
 
-/// Runs a seed, and some seeds twice. If the runs differed, the seed would not reproduce a bug.
+/// Simulates one seed. Some seeds run twice, because a failure is only reproducible if both traces
+/// match.
 fn run_seed(seed: u64) -> Result<(), String> {
     let run_once = |verbose| {
         let result = catch_unwind(AssertUnwindSafe(|| simulate(seed, verbose)));

@@ -1,5 +1,6 @@
-//! The simulated clients: real sessions without sockets. Everything that a client receives is parsed and checked
-//! against what it received before.
+//! Simulated clients, which are real native protocol sessions without sockets.
+//!
+//! Their output is parsed and checked against the invariants.
 
 use crate::checks::DeliveryLog;
 use crate::world::{trace, Event, World, MS};
@@ -20,38 +21,37 @@ pub enum Role {
     Plain,
     /// Subscribes only as a member of a group.
     Member(&'static str),
-    /// Subscribes to the events about clients.
+    /// Subscribes to client connection events.
     Watcher,
     /// Publishes and sends requests after all faults are repaired.
     Prober,
 }
 
-/// One client.
 pub struct SimClient {
     pub host: usize,
     pub incarnation: u64,
     pub role: Role,
     pub client: Arc<Client>,
     pub disconnected: bool,
-    /// All patterns that it was ever subscribed to.
+    /// Every pattern that the client has ever subscribed to.
     pub subscription_history: Vec<Pattern>,
     pub services: BTreeSet<String>,
-    /// Commands without a reply yet, with what was sent.
+    /// Commands that are waiting for a reply, by id.
     pub pending: BTreeMap<u64, String>,
-    /// Replies, if it keeps them.
+    /// Replies by command id, if `records_replies` is set.
     pub replies: BTreeMap<u64, Value>,
     pub records_replies: bool,
-    /// Messages of the last probe that it received.
+    /// The copies received of the current probe.
     pub probes: Vec<Value>,
     pub deliveries: DeliveryLog,
     session: Session,
     last_id: u64,
-    /// How many messages it has published, by channel.
+    /// The number of published messages, by channel.
     published: BTreeMap<&'static str, u64>,
 }
 
 impl World {
-    /// Connects a client.
+    /// Connects a client and returns its index.
     pub fn connect(&mut self, host: usize, role: Role) -> usize {
         let now = self.now(host);
         let server = self.server(host).expect("it lives");
@@ -85,7 +85,7 @@ impl World {
         index
     }
 
-    /// Connects the watcher of a new server, before the server has links.
+    /// Connects a watcher to a new server, before the server has any links.
     pub fn connect_watcher(&mut self, host: usize) {
         let watcher = self.connect(host, Role::Watcher);
         let channels = r#"["$sys.client.opened","$sys.client.closed","$sys.server.down"]"#;
@@ -105,7 +105,7 @@ impl World {
         id
     }
 
-    /// Sends some lines.
+    /// Sends raw protocol lines.
     pub fn send_lines(&mut self, client_idx: usize, lines: &str) {
         let host = self.clients[client_idx].host;
         let now = self.now(host);
@@ -122,12 +122,11 @@ impl World {
         let used = sim_client.session.on_data(&mut turn, Input::Borrowed(lines.as_bytes()));
         self.finish_turn(host, turn);
         if used < lines.len() {
-            // Too many of its commands wait for other servers.
+            // Backpressure: too many of the client's commands are waiting for peers.
             self.schedule(host, 10 * MS, Event::ClientInput(client_idx, lines[used..].to_owned()));
         }
     }
 
-    /// Disconnects a client.
     pub fn disconnect(&mut self, client_idx: usize) {
         let sim_client = &mut self.clients[client_idx];
         sim_client.disconnected = true;
@@ -144,7 +143,7 @@ impl World {
         }
     }
 
-    /// Publishes some messages at once.
+    /// Publishes `messages` messages in one write.
     pub fn publish(&mut self, client_idx: usize, channel: &'static str, messages: u64) {
         let sim_client = &mut self.clients[client_idx];
         let mut lines = String::new();
@@ -158,7 +157,7 @@ impl World {
         self.send_lines(client_idx, &lines);
     }
 
-    /// Handles what a client received.
+    /// Drains a client's outbox and handles each line.
     pub fn flush_client(&mut self, host: usize, client: &Arc<Client>) {
         let client_idx = self.process(host).and_then(|process| process.clients.get(&client.key)).copied();
         let (mut bytes, mut spent) = (Vec::new(), Chunk::default());
@@ -218,7 +217,8 @@ impl World {
         trace!(self, "client {client_idx} has reply {id}: {outcome}");
     }
 
-    /// Handles a request to a provider, which replies after a while, or never.
+    /// Handles a service request. The client responds after a random delay, or sometimes not at all
+    /// while faults are being injected.
     fn handle_request(&mut self, client_idx: usize, request: &Value) {
         trace!(self, "client {client_idx} is asked {}", request["data"]);
         let responds = self.is_healed || self.rng.u32(0..5) > 0;

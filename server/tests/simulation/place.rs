@@ -1,5 +1,7 @@
-//! One place in the cluster, and the server process that runs there. It does with simulated sockets what
-//! [`hubbub_server::cluster::shell`] does with real ones, in the same order.
+//! Simulated hosts and their server processes.
+//!
+//! This module mirrors the cluster driver, [`hubbub_server::cluster::shell`]: it performs the same
+//! steps in the same order on simulated sockets.
 
 use crate::world::{trace, Event, Time, World, MS, SEC};
 use hubbub_hub::block::{Block, EncodedBlock};
@@ -22,35 +24,36 @@ use uuid::Uuid;
 const LINK_TIMEOUT_MS: u64 = 5_000;
 const PAUSE_THRESHOLD: Time = 2_500 * MS;
 
-/// A machine on which a server runs, and may be started again.
+/// A machine that runs one server at a time.
 pub struct Host {
     pub name: String,
     pub addr: SocketAddr,
-    /// How often its address has changed.
+    /// The number of times that the host's address has changed.
     pub addr_changes: u8,
     pub process: Option<Process>,
-    /// Whether the machine refuses connections while no server runs. A dead machine does not answer at all.
+    /// Whether the host is up. If so, it refuses connections while no server is running; otherwise
+    /// they time out.
     pub is_up: bool,
     pub clock_skew_ms: i64,
 }
 
-/// One run of a server.
+/// One incarnation of a server.
 pub struct Process {
-    /// The number of this run.
+    /// The incarnation's number, which is unique within the simulation.
     pub incarnation: u64,
     pub server: Arc<Server>,
     pub node: Node,
-    /// Links after their handshake: the peer, the wire, and this side's index.
+    /// Established links by id: the peer, the connection, and this server's side of it.
     pub links: BTreeMap<u64, (Arc<Peer>, u64, usize)>,
-    /// The clients connected here, by key.
+    /// The indexes of the connected clients, by client key.
     pub clients: HashMap<u64, usize>,
     pub suspended: bool,
-    /// Events that came due while it was suspended.
+    /// Events that became due while the process was suspended.
     pub deferred: Vec<Event>,
     pub leaving: bool,
     last_link: u64,
     last_heartbeat: Time,
-    /// Packets that arrived while it was suspended.
+    /// Packets that arrived while the process was suspended.
     socket_buffer: Vec<(SocketAddr, Vec<u8>)>,
     deadline: Option<Time>,
 }
@@ -67,7 +70,7 @@ impl Process {
 }
 
 impl Host {
-    /// When its next timer is due.
+    /// Returns the deadline of the next timer, unless the process is suspended.
     pub fn deadline(&self) -> Option<Time> {
         self.process.as_ref().filter(|process| !process.suspended)?.deadline
     }
@@ -84,7 +87,7 @@ fn member_statuses(node: &Node, now: Now) -> Vec<MemberStatus> {
 }
 
 impl World {
-    /// Starts a new run at a place, with these seeds.
+    /// Starts a new incarnation on `host`, which contacts `seeds`.
     pub fn start_server(&mut self, host: usize, seeds: &[SocketAddr]) {
         self.incarnations += 1;
         let (incarnation, now) = (self.incarnations, self.now(host));
@@ -138,14 +141,14 @@ impl World {
         self.finish_turn(host, TurnContext::new(now));
     }
 
-    /// A server looks for another one.
+    /// Contacts a seed address and schedules the next attempt with exponential backoff.
     pub fn contact_seed(&mut self, host: usize, addr: SocketAddr, backoff_ms: u64) {
         self.with_node(host, |node, now| node.add_seed(now, addr));
         let delay = backoff_ms * MS * self.rng.u64(750..1250) / 1000;
         self.schedule(host, delay, Event::ContactSeed(addr, (backoff_ms * 2).min(10_000)));
     }
 
-    /// Delivers a packet to an address.
+    /// Delivers a packet to the process at `to`.
     pub fn deliver_packet(&mut self, from: SocketAddr, to: SocketAddr, deliver_packet: Vec<u8>) {
         let Some(host) = self.hosts.iter().position(|host| host.addr == to) else { return };
         let Some(process) = self.process_mut(host) else { return };
@@ -160,7 +163,7 @@ impl World {
         });
     }
 
-    /// Runs the timers of a process that are due.
+    /// Runs a process's expired timers.
     pub fn run_timers(&mut self, host: usize) {
         let now = self.now(host);
         let Some(process) = self.process(host) else { return };
@@ -187,7 +190,7 @@ impl World {
         }
     }
 
-    /// Lets a node handle something, and carries out its effects.
+    /// Calls `handle` on a host's node and applies the resulting effects.
     pub fn with_node(&mut self, host: usize, handle: impl FnOnce(&mut Node, Now)) {
         let now = self.now(host);
         let Some(process) = self.process_mut(host) else { return };
@@ -263,7 +266,7 @@ impl World {
         }
     }
 
-    /// Ends a batch: writes what is in the outboxes.
+    /// Finishes a turn and flushes all dirty outboxes.
     pub fn finish_turn(&mut self, host: usize, mut turn: TurnContext) {
         let Some(server) = self.server(host) else { return };
         server.hub.finish_turn(&mut turn);
@@ -273,7 +276,8 @@ impl World {
         self.update_deadline(host);
     }
 
-    /// Runs once a second: heartbeats, the server's load, and the check for dead links.
+    /// Runs the once-per-second tick, which closes timed-out links, sends heartbeats and updates
+    /// the load.
     pub fn heartbeat(&mut self, host: usize) {
         let (now, time) = (self.now(host), self.time);
         let Some(process) = self.process_mut(host) else { return };
@@ -309,7 +313,7 @@ impl World {
         self.schedule(host, SEC, Event::Heartbeat);
     }
 
-    /// Suspends a process, as SIGSTOP does.
+    /// Suspends a process for `duration`, like SIGSTOP.
     pub fn suspend(&mut self, host: usize, duration: Time) {
         if let Some(process) = self.process_mut(host) {
             process.suspended = true;
@@ -318,7 +322,7 @@ impl World {
         }
     }
 
-    /// Resumes it. It sees either the new time first, or what its socket has collected.
+    /// Resumes a process, which handles its timers either before or after the buffered packets.
     pub fn resume(&mut self, host: usize) {
         let timers_first = self.rng.bool();
         let Some(process) = self.process_mut(host).filter(|process| process.suspended) else { return };
@@ -335,7 +339,7 @@ impl World {
         }
     }
 
-    /// Kills a process. Its machine resets the connections, or is dead as well.
+    /// Kills a process. Its connections are closed, or go silent if `host_dies` is set.
     pub fn kill(&mut self, host: usize, host_dies: bool) {
         let Some(process) = self.hosts[host].process.take() else { return };
         trace!(self, "{} dies, machine too: {host_dies}", self.hosts[host].name);
@@ -346,7 +350,7 @@ impl World {
         }
     }
 
-    /// Asks a server to stop.
+    /// Starts a graceful shutdown.
     pub fn drain(&mut self, host: usize) {
         let now = self.now(host);
         let Some(process) = self.process_mut(host).filter(|process| !process.leaving) else { return };
@@ -379,13 +383,13 @@ impl World {
         }
     }
 
-    /// Ends a stopping server, after its links are closed or the wait is over.
+    /// Stops a draining server, once its links have closed or the drain has timed out.
     pub fn finish_drain(&mut self, host: usize) {
         self.with_node(host, |node, now| node.leave(now));
         self.kill(host, false);
     }
 
-    /// Whether a place considers a run alive.
+    /// Returns `true` if the server on `host` considers the incarnation `id` alive or suspect.
     pub fn considers_live(&self, host: usize, id: Uuid) -> bool {
         let is_live = |state| matches!(state, State::Alive | State::Suspect);
         self.process(host).is_some_and(|p| p.node.members().any(|m| m.member.id == id && is_live(m.state)))

@@ -1,5 +1,7 @@
-//! Simulated connections between servers. They carry bytes in order, delayed and in pieces, stall while the network
-//! is cut, and end at different times for the two ends.
+//! Simulated TCP connections between servers.
+//!
+//! Bytes arrive in order, but delayed and fragmented. A connection stalls while the network is cut,
+//! and its two endpoints observe a close at different times.
 
 use crate::world::{trace, Event, Time, World, MS, SEC};
 use hubbub_hub::outbox::{Chunk, NextWrite};
@@ -17,12 +19,11 @@ use uuid::Uuid;
 const CONNECT_TIMEOUT: Time = 3 * SEC;
 const HANDSHAKE_TIMEOUT: Time = 5 * SEC;
 
-/// One connection: the end that dialed, and the end that accepted.
+/// A connection between two servers. Side 0 dialed and side 1 accepted.
 pub struct Connection {
     endpoints: [Endpoint; 2],
 }
 
-/// One end.
 pub struct Endpoint {
     pub host: usize,
     pub incarnation: u64,
@@ -32,21 +33,21 @@ pub struct Endpoint {
     state: State,
     in_flight: VecDeque<(Time, Segment)>,
     last_arrival: Time,
-    /// Bytes that the machine has received and the process has not read.
+    /// Bytes that the host has received but the process has not yet read.
     receive_buffer: Vec<u8>,
-    /// Whether it reads later.
+    /// Whether a delayed read is scheduled.
     read_scheduled: bool,
-    /// Whether the other end has closed.
+    /// Whether the remote endpoint has closed.
     eof: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Open,
-    /// Closed by this process, but its reader has not noticed yet.
+    /// Closed locally, but the reader has not yet observed it.
     Closing,
     Closed,
-    /// Its machine died, and sends nothing.
+    /// The host died without closing the connection.
     HostDown,
 }
 
@@ -59,7 +60,6 @@ enum Segment {
     Reset,
 }
 
-/// A connection attempt.
 #[derive(Debug)]
 pub struct DialAttempt {
     host: usize,
@@ -79,7 +79,7 @@ impl World {
         }
     }
 
-    /// Dials another server.
+    /// Starts a connection attempt to the server `to` at `addr`.
     pub fn dial(&mut self, host: usize, to: Uuid, addr: SocketAddr) {
         let Some(process) = self.process(host) else { return };
         let (incarnation, me) = (process.incarnation, process.node.me().clone());
@@ -88,7 +88,7 @@ impl World {
         self.enqueue(delay, None, Event::Dial(Box::new(attempt)));
     }
 
-    /// Handles a connection attempt at the other machine, which may refuse it.
+    /// Handles a connection attempt at the target host, which may reject it.
     pub fn handle_dial(&mut self, attempt: DialAttempt) {
         let DialAttempt { host, incarnation, from, to, addr, started, .. } = attempt;
         let fail = |world: &mut World, at: Time, failure: DialError| {
@@ -152,7 +152,7 @@ impl World {
         self.enqueue(response_at - self.time, Some((host, incarnation)), Event::Accepted(conn));
     }
 
-    /// Delivers the answer to the end that dialed.
+    /// Delivers the handshake response to the dialing side.
     pub fn handle_accepted(&mut self, conn: u64) {
         let Some(Connection { endpoints: [from, to] }) = self.connections.get(&conn) else { return };
         let (host, incarnation, id) = (from.host, from.incarnation, to.member.id);
@@ -163,7 +163,7 @@ impl World {
         self.complete_handshake(conn, 0);
     }
 
-    /// Completes the handshake at one end.
+    /// Completes the handshake on one side.
     fn complete_handshake(&mut self, conn: u64, side: usize) {
         let Some(Connection { endpoints }) = self.connections.get(&conn) else { return };
         let (host, member) = (endpoints[side].host, endpoints[1 - side].member.clone());
@@ -179,7 +179,7 @@ impl World {
         self.with_node(host, |node, now| node.on_handshake(now, link, &member, side == 0));
     }
 
-    /// The timeout of the handshake at the end that accepted.
+    /// Closes the accepting side if its handshake has not completed.
     pub fn handle_handshake_timeout(&mut self, conn: u64) {
         let Some(Connection { endpoints: [_, to] }) = self.connections.get_mut(&conn) else { return };
         if to.peer.is_none() && to.state == State::Open {
@@ -199,7 +199,7 @@ impl World {
         self.enqueue(at - time, None, Event::SegmentArrival(conn, 1 - from));
     }
 
-    /// Writes the outbox of a peer.
+    /// Writes a peer's outbox to its connection.
     pub fn flush_peer(&mut self, host: usize, peer: &Arc<dyn Remote>) {
         let Some(process) = self.process(host) else { return };
         let Some((_, conn, side)) = process.links.values().find(|(p, ..)| p.key == peer.key()) else {
@@ -224,8 +224,10 @@ impl World {
         }
     }
 
-    /// Writes bytes mostly in one piece, otherwise cut in the middle of a random frame. The frame is chosen by its
-    /// index and not by a byte offset, because lengths differ between runs of a seed (digests contain client ids).
+    /// Writes `bytes`, occasionally split in the middle of a random frame.
+    ///
+    /// The split is chosen by frame index instead of byte offset to stay deterministic: digests
+    /// contain client ids, so frame lengths differ between runs of the same seed.
     fn write(&mut self, conn: u64, side: usize, bytes: Vec<u8>) {
         let mut starts = vec![0];
         while let Some(head) = bytes.get(starts[starts.len() - 1]..).and_then(|rest| rest.first_chunk::<4>())
@@ -244,7 +246,7 @@ impl World {
         self.send_segment(conn, side, Segment::Bytes(rest.to_vec()));
     }
 
-    /// Delivers something to the machine of one end.
+    /// Delivers the next in-flight segment to one side's host.
     pub fn deliver_segment(&mut self, conn: u64, side: usize) {
         let Some(Connection { endpoints }) = self.connections.get(&conn) else { return };
         let (to, from) = (&endpoints[side], &endpoints[1 - side]);
@@ -253,7 +255,7 @@ impl World {
         }
         let (host, incarnation, state) = (to.host, to.incarnation, to.state);
         let suspended = self.process(host).is_some_and(|p| p.incarnation == incarnation && p.suspended);
-        // What a machine receives while its process is suspended is read later, whatever arrives in between.
+        // The host buffers data for a suspended process; all other segments wait until it resumes.
         let can_buffer = suspended && matches!(to.in_flight.front(), Some((_, Segment::Bytes(_))));
         if self.network.is_cut(from.addr, to.addr) || (suspended && !can_buffer) {
             return self.enqueue(100 * MS, None, Event::SegmentArrival(conn, side));
@@ -290,7 +292,7 @@ impl World {
         }
     }
 
-    /// Reads what the machine has received.
+    /// Reads one side's receive buffer, and handles EOF.
     pub fn read(&mut self, conn: u64, side: usize) {
         self.handle_frames(conn, side);
         let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
@@ -341,7 +343,8 @@ impl World {
         }
     }
 
-    /// Closes one end. Its reader notices a moment later, and handles the received data first.
+    /// Closes one side. Its reader observes the close shortly afterward, and handles buffered data
+    /// first.
     pub fn close_endpoint(&mut self, conn: u64, side: usize) {
         let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
         let endpoint = &mut endpoints[side];
@@ -356,7 +359,7 @@ impl World {
         self.enqueue(delay, owner, Event::ReaderClosed(conn, side));
     }
 
-    /// The reader of one end has reached the end of the stream.
+    /// Handles the end of the stream on one side.
     pub fn handle_eof(&mut self, conn: u64, side: usize) {
         self.handle_frames(conn, side);
         let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
@@ -380,7 +383,7 @@ impl World {
         self.finish_drain_if_unlinked(host);
     }
 
-    /// Ends all connections of a dead process.
+    /// Closes all connections of a dead process. If `silently` is set, its peers are not notified.
     pub fn drop_connections(&mut self, host: usize, incarnation: u64, silently: bool) {
         let owned: Vec<(u64, usize)> = self
             .connections
@@ -400,7 +403,7 @@ impl World {
         }
     }
 
-    /// Breaks a connection. The two ends notice at different times.
+    /// Resets a connection. The two sides observe the reset at different times.
     pub fn break_connection(&mut self, conn: u64) {
         for side in [0, 1] {
             let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };

@@ -1,5 +1,7 @@
-//! The simulated world: the time, and the queue of events. Events for a suspended process wait until it resumes;
-//! those for a dead one are dropped.
+//! The simulation's clock and event queue.
+//!
+//! Events for a suspended process are deferred until it resumes, and events for a dead process are
+//! dropped.
 
 use crate::checks::Checks;
 use crate::network::{Network, Conditions};
@@ -21,42 +23,42 @@ pub type Time = u64;
 pub const MS: Time = 1_000;
 pub const SEC: Time = 1_000_000;
 
-/// The start of every simulation, in milliseconds since 1970.
+/// The wall-clock start time of every simulation, as Unix time in milliseconds.
 pub const EPOCH_MS: i64 = 1_777_627_800_000;
 
-/// The owner of an event: a place and the run there. `None` for events of the network.
+/// The host and incarnation that an event belongs to, or `None` for network events.
 type Owner = Option<(usize, u64)>;
 
-/// An event.
+/// A scheduled event. Connection events carry the connection id and, where needed, the side.
 #[derive(Debug)]
 pub enum Event {
-    /// A server's timer for heartbeats.
+    /// A server's heartbeat timer fires.
     Heartbeat,
-    /// A server looks for another one, and repeats that after so many milliseconds.
+    /// A server contacts a seed address, and retries after the given number of milliseconds.
     ContactSeed(SocketAddr, u64),
     /// A connection attempt failed.
     DialFailed(Uuid, DialError),
-    /// The accepting end has proven itself to the end that dialed.
+    /// The dialing side receives the handshake response.
     Accepted(u64),
     /// A server reads from a connection.
     Read(u64, usize),
-    /// A server's reader notices that the server has closed the connection.
+    /// A server's reader observes that the connection was closed locally.
     ReaderClosed(u64, usize),
-    /// A client sends something.
+    /// A client sends protocol lines.
     ClientInput(usize, String),
-    /// A stopping server does not wait any longer.
+    /// A draining server stops waiting for its links to close.
     DrainTimeout,
-    /// A connection attempt reaches a machine.
+    /// A connection attempt reaches the target host.
     Dial(Box<DialAttempt>),
-    /// Something arrives at one end of a connection.
+    /// A segment arrives at one side of a connection.
     SegmentArrival(u64, usize),
-    /// The timeout of a handshake.
+    /// The accepting side's handshake timer fires.
     HandshakeTimeout(u64),
     /// A suspended process resumes.
     Resume,
 }
 
-/// A hash of all events, and their log if somebody wants to read it.
+/// A running FNV-1a hash of all trace lines, which are also printed if `verbose` is set.
 pub struct Trace {
     hash: u64,
     verbose: bool,
@@ -91,7 +93,7 @@ pub struct World {
     pub clients: Vec<SimClient>,
     pub checks: Checks,
     pub trace: Trace,
-    /// Whether the chaotic phase is over.
+    /// Whether the fault injection phase is over.
     pub is_healed: bool,
     pub incarnations: u64,
     base: Instant,
@@ -99,7 +101,7 @@ pub struct World {
     last_event_id: u64,
 }
 
-/// Records an event.
+/// Records a line in the trace.
 macro_rules! trace {
     ($world:expr, $($arg:tt)*) => {{
         let time = $world.time;
@@ -110,7 +112,7 @@ pub(crate) use trace;
 
 impl World {
     pub fn new(seed: u64, verbose: bool) -> World {
-        // The hub's random names for clients use this generator.
+        // The hub generates random client names from the thread-local RNG.
         fastrand::seed(seed);
         World {
             rng: fastrand::Rng::with_seed(seed),
@@ -130,7 +132,7 @@ impl World {
         }
     }
 
-    /// Both clocks, as a place sees them.
+    /// Returns the monotonic and wall-clock time on `host`.
     pub fn now(&self, host: usize) -> Now {
         let skew = self.hosts[host].clock_skew_ms;
         Now { instant: self.instant(self.time), unix_ms: EPOCH_MS + (self.time / MS) as i64 + skew }
@@ -140,12 +142,12 @@ impl World {
         self.base + Duration::from_micros(time)
     }
 
-    /// The first simulated time at which an instant has passed.
+    /// Converts an instant to simulated time, rounding up.
     pub fn time_of(&self, instant: Instant) -> Time {
         instant.saturating_duration_since(self.base).as_nanos().div_ceil(1_000) as Time
     }
 
-    /// Schedules an event for the process that runs at a place now.
+    /// Schedules an event for the process that is currently running on `host`.
     pub fn schedule(&mut self, host: usize, delay: Time, event: Event) {
         let incarnation = self.hosts[host].process.as_ref().map(|process| process.incarnation);
         if let Some(incarnation) = incarnation {
@@ -153,7 +155,7 @@ impl World {
         }
     }
 
-    /// Schedules an event with any owner.
+    /// Schedules an event with an explicit owner.
     pub fn enqueue(&mut self, delay: Time, owner: Option<(usize, u64)>, event: Event) {
         self.last_event_id += 1;
         self.queue.insert((self.time + delay, self.last_event_id), (owner, event));
@@ -171,13 +173,13 @@ impl World {
         self.process(host).map(|process| process.server.clone())
     }
 
-    /// The places with a server that takes part in the cluster.
+    /// Returns the hosts whose server is running and not draining.
     pub fn active_hosts(&self) -> Vec<usize> {
         let is_active = |p: &usize| self.process(*p).is_some_and(|process| !process.leaving);
         (0..self.hosts.len()).filter(is_active).collect()
     }
 
-    /// Advances the time.
+    /// Advances the simulation by `duration`.
     pub fn run_for(&mut self, duration: Time) {
         let end = self.time + duration;
         let (mut last, mut steps) = (self.time, 0);
@@ -205,7 +207,8 @@ impl World {
         self.time = end;
     }
 
-    /// Advances the time until a condition holds. At the limit, returns the reason why it does not.
+    /// Advances the simulation until `condition` succeeds, and returns the elapsed time. On
+    /// timeout, returns the condition's last error.
     pub fn run_until(
         &mut self,
         timeout: Time,

@@ -1,53 +1,54 @@
-//! Counts the messages in a connection's bytes without looking at each of them where their length
-//! is known, and checks samples: every stretch of bytes received is sampled where it holds a whole
-//! message, and a message that comes in pieces is put together now and then. Pure.
+//! Counts the messages received on a connection, and verifies a sample of them.
+//!
+//! Messages are counted without parsing where the framing allows it. The first complete message of
+//! each read is verified, and occasionally a message that spans reads. Performs no I/O.
 
 use anyhow::{ensure, Context, Result};
 use memchr::{memchr, memchr_iter, memrchr};
 
-/// Bytes that every payload starts with: publisher, colon, sequence number.
+/// The length of the stamp that begins every payload: publisher index, colon, sequence number.
 pub const STAMP_LEN: usize = 16;
 
-/// How messages follow each other on a connection.
+/// How messages are delimited on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Framing {
-    /// All have so many bytes.
+    /// Every message has this length in bytes.
     Fixed(usize),
-    /// Each ends in a line feed.
+    /// Each message ends with a line feed.
     Lines,
-    /// Each starts with its length in four bytes.
+    /// Each message has a four-byte length prefix.
     Frames,
-    /// Only the protocol knows, and something else may come in between.
+    /// Boundaries require protocol parsing, and control traffic may be interleaved.
     Units,
 }
 
-/// The count of one connection.
+/// Message counts and verification state for one connection.
 pub struct Counter {
     framing: Framing,
-    /// Whole messages so far.
+    /// The number of complete messages received.
     pub count: u64,
-    /// Messages whose content was compared.
+    /// The number of messages verified.
     pub samples: u64,
-    /// Bytes until the message in progress ends; of lines only whether one is in progress.
+    /// Bytes left in the current message. For lines, 1 if a line is incomplete and 0 otherwise.
     remaining: usize,
-    /// The bytes of a length that was cut.
+    /// An incomplete length prefix.
     length_prefix: Vec<u8>,
-    /// A message that is being put together for a sample.
+    /// A message that is being reassembled from several reads.
     reassembly: Vec<u8>,
     sampled_at: u64,
-    /// The last sequence number seen of each publisher, plus one.
+    /// The lowest acceptable sequence number for each publisher.
     next_seq: Vec<u64>,
 }
 
-/// Where the messages of a stretch of bytes are.
+/// The message boundaries within one read.
 struct Boundaries {
-    /// Where the first one starts that starts here.
+    /// The offset of the first message that starts in this read.
     first_start: usize,
-    /// That one's end, when it is whole.
+    /// The end of that message, if it is complete.
     first_end: Option<usize>,
-    /// Where the one starts that is not whole; the end when all are.
+    /// The offset of the trailing incomplete message, or the read's length if there is none.
     tail_start: usize,
-    /// Messages that end here.
+    /// The number of messages that end in this read.
     completed: u64,
 }
 
@@ -57,8 +58,10 @@ impl Counter {
         Counter { framing, count: 0, samples: 0, remaining: 0, length_prefix, reassembly, sampled_at: 0, next_seq }
     }
 
-    /// Takes in what was received and returns how many messages ended there. `unit` is the length
-    /// of the first unit, `payload` finds it in a message, `filler` is what follows its stamp.
+    /// Processes received bytes and returns the number of messages that they complete.
+    ///
+    /// `unit_len` returns the length of the first protocol unit, and `payload` extracts a message's
+    /// payload. `filler` is the expected payload after the stamp.
     pub fn feed(
         &mut self,
         bytes: &[u8],
@@ -210,7 +213,8 @@ impl Counter {
     }
 }
 
-/// Writes who sent a payload and which of theirs it is: `000:0123456789ab`.
+/// Writes a stamp such as `000:0123456789ab`: the publisher index and the hexadecimal sequence
+/// number.
 pub fn write_stamp(stamp: &mut [u8; STAMP_LEN], publisher: usize, seq: u64) {
     for (n, scale) in [100, 10, 1].into_iter().enumerate() {
         stamp[n] = b'0' + (publisher / scale % 10) as u8;
@@ -219,7 +223,7 @@ pub fn write_stamp(stamp: &mut [u8; STAMP_LEN], publisher: usize, seq: u64) {
     update_stamp_seq(stamp, seq);
 }
 
-/// Renews only the sequence number.
+/// Overwrites only the sequence number of a stamp.
 #[inline]
 pub fn update_stamp_seq(stamp: &mut [u8; STAMP_LEN], seq: u64) {
     for (n, digit) in stamp[4..].iter_mut().enumerate() {
@@ -227,7 +231,7 @@ pub fn update_stamp_seq(stamp: &mut [u8; STAMP_LEN], seq: u64) {
     }
 }
 
-/// Who sent a payload, and which of theirs it is.
+/// Parses a stamp into the publisher index and the sequence number.
 pub fn read_stamp(stamp: &[u8; STAMP_LEN]) -> Option<(usize, u64)> {
     let text = std::str::from_utf8(stamp).ok()?;
     let (publisher, seq) = text.split_once(':')?;

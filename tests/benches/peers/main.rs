@@ -1,14 +1,13 @@
-//! The hub beside what a user would pick instead: the same work for `hubbubd` in its three encodings,
-//! nats-server (also with JetStream), redis-server, mosquitto and a bare relay that shows what the kernel allows. Its streams
-//! over HTTP stand beside nchan and nats-server's WebSocket.
+//! Compares `hubbubd` with nats-server (also with JetStream), redis-server, mosquitto, nchan, and a
+//! minimal relay that approximates the kernel's limit.
 //!
 //! ```text
 //! cargo bench -p hubbub-tests --bench peers -- [OPTIONS]
 //! ```
 //!
-//! One thread speaks raw protocol bytes to every server, without a client library. Each server is
-//! started fresh for each run on a free port, alone on core 0; the generator is alone on core 1.
-//! Rounds alternate between the servers, and the table shows medians. README.md says how to read it.
+//! A single-threaded load generator sends raw protocol bytes, without client libraries. Each run
+//! starts a fresh server on core 0, and the generator runs on core 1. Rounds alternate between the
+//! servers, and the table shows medians. See `README.md` for the method.
 
 mod count;
 mod net;
@@ -29,42 +28,43 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use works::{Scenario, SCENARIOS};
 
-/// Run the same work against hubbubd, nats-server, redis-server and mosquitto, and compare.
+/// Run the same scenarios against hubbubd, nats-server, redis-server and mosquitto, and compare the
+/// results.
 #[derive(Parser)]
 #[command(name = "peers", bin_name = "cargo bench -p hubbub-tests --bench peers --")]
 struct Options {
-    /// Only these works, comma-separated, as --list names them; a name that ends in * takes all
-    /// that start so.
+    /// Run only these scenarios (comma-separated; see --list). A trailing * matches a prefix.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     rows: Vec<String>,
-    /// Only these servers, in the same way.
+    /// Run only these servers, with the same syntax as --rows.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     peers: Vec<String>,
-    /// Rounds, of which the median counts.
+    /// Number of rounds; the median is reported.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// Seconds of each run. Processor time is counted in ticks of 10 ms: below 1 it is coarse.
+    /// Duration of each run in seconds. CPU time has a resolution of 10 ms, so values below 1 are
+    /// imprecise.
     #[arg(long, default_value_t = 2.0, value_parser = parse_seconds)]
     seconds: f64,
-    /// Another build of hubbubd to measure beside this one, in the same rounds.
+    /// Another build of hubbubd to measure in the same rounds, for comparison.
     #[arg(long, value_name = "PATH")]
     before: Option<PathBuf>,
-    /// One round of 0.3 s, without the slow works: shows that it works, not how fast.
+    /// Smoke test: one round of 0.3 s, without the slow scenarios.
     #[arg(long)]
     quick: bool,
-    /// Name the works and the servers, and end.
+    /// List the scenarios and servers, then exit.
     #[arg(long)]
     list: bool,
-    /// Write everything measured as JSON.
+    /// Write all results to this JSON file.
     #[arg(long, value_name = "PATH")]
     json: Option<PathBuf>,
-    /// Draw rate and processor time against subscribers and channels.
+    /// Plot throughput and CPU time against the number of subscribers and channels.
     #[arg(long, value_name = "PATH")]
     svg: Option<PathBuf>,
-    /// Serve as the bare relay: the benchmark starts itself so.
+    /// Run as the minimal relay (internal).
     #[arg(long, hide = true, value_name = "PORT")]
     relay_port: Option<u16>,
-    /// What `cargo bench` says.
+    /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -79,8 +79,8 @@ fn parse_seconds(text: &str) -> Result<f64, String> {
 }
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` runs benchmarks too, without `--bench` and with a test harness's
-    // options: there is nothing to test here.
+    // `cargo test --all-targets` also runs benchmarks, but without `--bench` and with libtest's
+    // options.
     if !std::env::args().any(|arg| arg == "--bench" || arg == "--relay-port") {
         println!("peers: run with cargo bench -p hubbub-tests --bench peers");
         return ExitCode::SUCCESS;
@@ -116,7 +116,7 @@ fn list() {
     }
 }
 
-/// Whether everything that was started could be measured.
+/// Runs the selected scenarios and prints the report. Returns `false` if any run failed.
 fn compare(mut options: Options) -> Result<bool> {
     if options.quick {
         (options.rounds, options.seconds) = (1, 0.3);
@@ -159,7 +159,7 @@ fn compare(mut options: Options) -> Result<bool> {
     for round in 0..options.rounds {
         for scenario in &scenarios {
             for offset in 0..available.len() {
-                // Each round starts with another server.
+                // Rotate the order of the servers in each round.
                 let index = (offset + round as usize) % available.len();
                 let (peer, program) = &available[index];
                 eprint!("\r\x1b[Kround {} of {}: {} {}", round + 1, options.rounds, scenario.key, peer.key);
@@ -199,7 +199,7 @@ fn measure(scenario: &Scenario, peer: &Peer, program: &Path, seconds: f64) -> Ou
     }
 }
 
-/// Those of a table that are named, or all.
+/// Returns the items of `table` that match `names`, or all items if `names` is empty.
 fn select<T>(
     kind: &str,
     table: &'static [T],

@@ -1,6 +1,7 @@
-//! Many sockets on one thread: edge-triggered epoll over non-blocking TCP connections, each with the
-//! bytes that did not fit its socket yet, and encrypted where the row wants it. It knows no protocol. The
-//! generator's works and the relay drive it.
+//! A single-threaded event loop over non-blocking TCP connections, with edge-triggered epoll and
+//! optional TLS.
+//!
+//! It is protocol-agnostic, and used by both the load generator and the relay.
 
 use anyhow::{ensure, Context, Result};
 use rustix::buffer::spare_capacity;
@@ -16,53 +17,53 @@ use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Bytes read at once. Larger than any window in flight, so that one receive takes all there is.
+/// The read buffer size. Larger than any in-flight window, so that one read drains a socket.
 pub const READ_BYTES: usize = 256 << 10;
 
-/// More than a TLS record holds.
+/// The maximum plaintext size of a TLS record.
 const TLS_RECORD_LEN: usize = 16 << 10;
 
-/// What is watched of each connection.
+/// The epoll events registered for each connection.
 const INTEREST: EventFlags =
     EventFlags::IN.union(EventFlags::OUT).union(EventFlags::RDHUP).union(EventFlags::ET);
 
-/// The data of a listener's events.
+/// The epoll token of the listener.
 const LISTENER_TOKEN: u64 = u64::MAX;
 
-/// The connections, by index.
+/// A set of connections, identified by index.
 pub struct Net {
     epoll: OwnedFd,
     events: Vec<Event>,
-    /// How the connections that are dialled speak TLS, if they do.
+    /// The TLS configuration for outgoing connections.
     tls: Option<Arc<ClientConfig>>,
-    /// All connections ever made here; none is forgotten before the end.
+    /// All connections, including closed ones, so that indices stay valid.
     pub conns: Vec<Conn>,
-    /// Those that have something to read, after [`Net::wait`].
+    /// The readable connections, as of the last [`Net::wait`].
     pub readable: Vec<usize>,
-    /// Whether a listener has connections to accept, after [`Net::wait`].
+    /// Whether the listener has pending connections, as of the last [`Net::wait`].
     pub acceptable: bool,
 }
 
-/// One connection.
+/// A non-blocking connection with its buffers.
 pub struct Conn {
     stream: TcpStream,
     tls: Option<Box<ClientConnection>>,
-    /// Bytes to send, of which `sent` are gone.
+    /// Queued output, of which the first `sent` bytes have been written.
     outbox: Vec<u8>,
     sent: usize,
-    /// Whether the socket has room as far as is known; false until connected.
+    /// Whether the socket is believed to be writable. `false` until it is connected.
     pub writable: bool,
-    /// Bytes received and not yet understood, where a work keeps them.
+    /// Received bytes that do not form a complete unit yet.
     pub inbox: Vec<u8>,
 }
 
-/// What a read found.
+/// The result of one read.
 pub enum ReadOutcome {
-    /// So many bytes, and there may be more.
+    /// This many bytes were read, and more may be available.
     More(usize),
-    /// So many bytes, and no more for now.
+    /// This many bytes were read, and the socket is now empty.
     Drained(usize),
-    /// The other side closed or reset the connection.
+    /// The peer closed or reset the connection.
     Closed,
 }
 
@@ -73,7 +74,7 @@ impl Net {
         Ok(Net { epoll, events, tls, conns: Vec::new(), readable: Vec::new(), acceptable: false })
     }
 
-    /// Starts to connect; bytes may be given to the connection at once.
+    /// Starts connecting and returns the connection's index. Output may be queued immediately.
     pub fn dial(&mut self, addr: SocketAddr) -> io::Result<usize> {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let socket = socket_with(AddressFamily::INET, SocketType::STREAM, flags, None)?;
@@ -85,14 +86,14 @@ impl Net {
         if let Some(config) = &self.tls {
             let name = ServerName::try_from("localhost").map_err(io::Error::other)?;
             let mut tls = ClientConnection::new(config.clone(), name).map_err(io::Error::other)?;
-            // It takes all that it is given: what is in flight is bounded by the works.
+            // The scenarios already bound the data in flight.
             tls.set_buffer_limit(None);
             self.conns[index].tls = Some(Box::new(tls));
         }
         Ok(index)
     }
 
-    /// Takes in a non-blocking socket.
+    /// Registers a non-blocking socket and returns its index.
     pub fn adopt(&mut self, stream: TcpStream) -> io::Result<usize> {
         stream.set_nodelay(true)?;
         let index = self.conns.len();
@@ -102,7 +103,7 @@ impl Net {
         Ok(index)
     }
 
-    /// Closes a connection, and connects again in its place.
+    /// Replaces the connection at `index` with a new one.
     pub fn redial(&mut self, index: usize, addr: SocketAddr) -> io::Result<()> {
         let new = self.dial(addr)?;
         let conn = self.conns.swap_remove(new);
@@ -112,7 +113,7 @@ impl Net {
         Ok(())
     }
 
-    /// Closes a connection; its index stays taken, and its socket until the end.
+    /// Shuts down a connection. Its index and file descriptor are not reused.
     pub fn close(&mut self, index: usize) -> io::Result<()> {
         let stream = &self.conns[index].stream;
         epoll::delete(&self.epoll, stream)?;
@@ -123,13 +124,13 @@ impl Net {
         }
     }
 
-    /// Watches a listener; its connections are accepted by the caller.
+    /// Registers a listener. The caller accepts its connections.
     pub fn listen(&mut self, listener: &TcpListener) -> io::Result<()> {
         epoll::add(&self.epoll, listener, EventData::new_u64(LISTENER_TOKEN), EventFlags::IN)?;
         Ok(())
     }
 
-    /// Waits for something to happen, sends what waits for room, and lists what can be read.
+    /// Waits for events, flushes writable connections, and records the readable ones.
     pub fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         let timeout =
             timeout.map(|t| Timespec { tv_sec: t.as_secs() as i64, tv_nsec: t.subsec_nanos().into() });
@@ -159,10 +160,11 @@ impl Net {
         Ok(())
     }
 
-    /// Offers each connection's new bytes to `take` until `done` says so.
+    /// Runs the event loop, passing received bytes to `on_data`, until `done` returns `true`.
     ///
     /// # Errors
-    /// A connection that closes, what `take` refuses, and the deadline.
+    ///
+    /// Fails if a connection closes, a callback fails, or `timeout` elapses.
     pub fn run_until(
         &mut self,
         description: &str,
@@ -180,7 +182,7 @@ impl Net {
         Ok(())
     }
 
-    /// Reads everything readable.
+    /// Drains all readable connections, passing their bytes to `on_data`.
     pub fn read_ready(
         &mut self,
         buffer: &mut [u8],
@@ -208,10 +210,11 @@ impl Net {
 }
 
 impl Conn {
-    /// Receives once.
+    /// Reads from the socket once, decrypting if needed.
     pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
         let Some(tls) = &mut self.tls else { return receive(&self.stream, buffer) };
-        // The first part gets what was encrypted in the second, and may begin with a record that was cut.
+        // Ciphertext is read into the second part and decrypted into the first, which is larger
+        // because it may also receive a record from the previous read.
         let (plaintext, ciphertext) = buffer.split_at_mut(buffer.len() / 2 + TLS_RECORD_LEN);
         let outcome = receive(&self.stream, ciphertext)?;
         let (ReadOutcome::More(received) | ReadOutcome::Drained(received)) = outcome else { return Ok(outcome) };
@@ -223,12 +226,12 @@ impl Conn {
                 length += count;
             }
         }
-        // The handshake goes on.
+        // The handshake may need to send a response.
         self.flush_tls()?;
         Ok(if matches!(outcome, ReadOutcome::More(_)) { ReadOutcome::More(length) } else { ReadOutcome::Drained(length) })
     }
 
-    /// Sends what fits and says how much that was; the rest stays the caller's.
+    /// Writes as much of `bytes` as possible without blocking, and returns that length.
     pub fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !self.writable || bytes.is_empty() {
             return Ok(0);
@@ -240,7 +243,7 @@ impl Conn {
         }
         match (&self.stream).write(bytes) {
             Ok(n) => {
-                // After a short write the kernel tells when there is room again.
+                // After a short write, epoll reports when the socket is writable again.
                 self.writable = n == bytes.len();
                 Ok(n)
             }
@@ -252,7 +255,7 @@ impl Conn {
         }
     }
 
-    /// Sends what is encrypted, as far as there is room.
+    /// Writes pending TLS records until the socket would block.
     fn flush_tls(&mut self) -> io::Result<()> {
         let Some(tls) = &mut self.tls else { return Ok(()) };
         while self.writable && tls.wants_write() {
@@ -264,19 +267,19 @@ impl Conn {
         Ok(())
     }
 
-    /// Sends all of it, now or when there is room.
+    /// Writes `bytes`, and queues the part that would block.
     pub fn send_all(&mut self, bytes: &[u8]) -> io::Result<()> {
         let sent = if self.is_flushed() { self.send(bytes)? } else { 0 };
         self.outbox.extend_from_slice(&bytes[sent..]);
         Ok(())
     }
 
-    /// Adds to what [`Conn::flush`] will send.
+    /// Queues `bytes` for the next [`Conn::flush`].
     pub fn stage(&mut self, bytes: &[u8]) {
         self.outbox.extend_from_slice(bytes);
     }
 
-    /// Sends what waits, as far as there is room.
+    /// Writes queued output until the socket would block.
     pub fn flush(&mut self) -> io::Result<()> {
         self.flush_tls()?;
         if self.is_flushed() {
@@ -293,12 +296,12 @@ impl Conn {
         Ok(())
     }
 
-    /// Whether nothing waits to be sent.
+    /// Returns `true` if no output is queued.
     pub fn is_flushed(&self) -> bool {
         self.sent == self.outbox.len()
     }
 
-    /// Offers the whole units of what was received so far; keeps the rest.
+    /// Appends `data` to the inbox and passes each complete unit to `on_unit`.
     pub fn for_each_unit(
         &mut self,
         data: &[u8],
@@ -318,7 +321,7 @@ impl Conn {
     }
 }
 
-/// Receives once from a socket.
+/// Reads from `stream` once.
 fn receive(mut stream: &TcpStream, buffer: &mut [u8]) -> io::Result<ReadOutcome> {
     match stream.read(buffer) {
         Ok(0) => Ok(ReadOutcome::Closed),

@@ -1,6 +1,8 @@
-//! The kernel's limit as a server: a relay that receives bytes and sends them on, and does nothing
-//! else. No names, no limits, no history; of a message it looks at the channel's number where there
-//! is more than one channel. This program starts itself as one for the rows of `kernel`.
+//! A minimal relay whose throughput approximates the limit set by the kernel.
+//!
+//! It forwards bytes without names, limits or history, and parses the channel number only if there
+//! are several channels. The benchmark runs its own executable as the relay for the `kernel`
+//! results.
 
 use crate::net::{ReadOutcome, Net};
 use crate::peers::KERNEL_BARRIER as BARRIER;
@@ -8,39 +10,39 @@ use anyhow::{Context, Result};
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, TcpListener};
 
-/// The same as the hub's own reads.
+/// Matches the hub's read size.
 const READ_BYTES: usize = 64 << 10;
 
-/// Bytes of a subscription: `Sc000000`.
+/// The length of a subscribe command, such as `Sc000000`.
 const SUBSCRIBE_LEN: usize = 8;
 
-/// What a connection is there for, by the first byte that it sends.
+/// A connection's role, determined by the first byte that it sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
-    /// Nothing yet, or `S` and a channel, repeatedly.
+    /// The connection has sent nothing, or only subscribe commands (`S` and a channel).
     Unknown,
-    /// A message.
+    /// The connection has sent a message.
     Publisher,
-    /// `Q`: its messages go to the service.
+    /// Selected by `Q`. Messages are forwarded to the service.
     Caller,
-    /// `V`: its messages go to the caller.
+    /// Selected by `V`. Messages are forwarded to the caller.
     Service,
 }
 
 #[derive(Default)]
 struct Relay {
     roles: Vec<Role>,
-    /// What a connection sent that is not whole.
+    /// The incomplete input of each connection.
     partial_input: Vec<Vec<u8>>,
-    /// The receivers of each channel, by its number.
+    /// The subscribers of each channel, indexed by channel number.
     channels: Vec<Vec<usize>>,
     caller: Option<usize>,
     service: Option<usize>,
-    /// Connections that were given something to send.
+    /// Connections with staged output.
     dirty: Vec<usize>,
 }
 
-/// Serves for ever; whoever started it kills it.
+/// Runs the relay until the process is killed.
 pub fn run(port: u16) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
     rustix::net::listen(&listener, 4096)?;
@@ -79,7 +81,7 @@ pub fn run(port: u16) -> Result<()> {
                 }
             }
         }
-        // One write to each receiver for all that was readable.
+        // Flush once per subscriber after all reads.
         for index in relay.dirty.drain(..) {
             net.conns[index].flush()?;
         }
@@ -102,7 +104,7 @@ impl Relay {
         Ok(())
     }
 
-    /// Returns how many bytes were used.
+    /// Processes commands and messages, and returns the number of bytes consumed.
     fn process(&mut self, net: &mut Net, index: usize, bytes: &[u8]) -> Result<usize> {
         let mut offset = 0;
         loop {
@@ -114,7 +116,8 @@ impl Relay {
                 }
                 None | Some(0) => return Ok(offset),
                 Some(_) if self.roles[index] != Role::Unknown => {
-                    // Only a barrier follows messages, and only at the end of what was sent.
+                    // After the first message, the only command is a barrier at the end of the
+                    // input.
                     let search_start = unread.len().saturating_sub(BARRIER.len());
                     let end = memchr::memrchr(0, &unread[search_start..]).map_or(unread.len(), |z| search_start + z);
                     let consumed = self.forward(net, index, &unread[..end])?;
@@ -150,8 +153,9 @@ impl Relay {
         }
     }
 
-    /// Sends messages on; returns how many bytes of them are done with. They need not be whole,
-    /// except where it depends on a message to whom it goes.
+    /// Forwards messages and returns the number of bytes consumed.
+    ///
+    /// Partial messages are forwarded too, unless routing depends on the channel.
     fn forward(&mut self, net: &mut Net, from: usize, bytes: &[u8]) -> Result<usize> {
         let channels = self.channels.as_slice();
         match (self.roles[from], channels) {

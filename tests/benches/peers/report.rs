@@ -1,4 +1,4 @@
-//! What was measured: medians and ratios, as a table for people and as JSON for machines. Pure.
+//! Aggregates samples into medians and ratios, and renders them as a table or as JSON.
 
 use crate::peers::{Peer, Role};
 use crate::works::{Row, Sample, Unit, Scenario};
@@ -6,31 +6,31 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-/// The version of the JSON shape.
+/// The version of the JSON format.
 const FORMAT_VERSION: u32 = 1;
 
-/// A core counts as full from here on.
+/// The utilization at which a core counts as saturated.
 const SATURATED: f64 = 0.95;
 
-/// What others may use of the cores before rates and times are in doubt: a guess.
+/// The background load above which the report warns that the results are unreliable.
 const MAX_BACKGROUND_LOAD: f64 = 0.03;
 
-/// What one run gave.
+/// The outcome of one run.
 pub enum Outcome {
     Measured(Vec<Sample>),
-    /// The protocol has no such thing.
+    /// The server or its protocol does not support the scenario.
     Unsupported,
     Failed(String),
 }
 
-/// Where and how it was measured.
+/// The environment and parameters of an invocation.
 #[derive(Serialize)]
 pub struct Machine {
     shape: u32,
     command: String,
     kernel: String,
     cpu: String,
-    /// Share of the two cores that other programs used meanwhile.
+    /// The fraction of the two cores that unrelated processes used.
     pub others_busy: f64,
     rounds: u32,
     seconds: f64,
@@ -43,7 +43,7 @@ pub struct Report {
     pub machine: Machine,
     pub rows: Vec<&'static Row>,
     pub peers: Vec<&'static Peer>,
-    /// By row and peer.
+    /// Keyed by row and peer.
     entries: BTreeMap<(&'static str, &'static str), Entry>,
 }
 
@@ -59,13 +59,13 @@ pub struct Entry {
 pub struct Median {
     pub value: f64,
     pub cpu_us: Option<f64>,
-    /// Of each of two servers.
+    /// The CPU time of each server of a cluster.
     pub sides_us: Option<[f64; 2]>,
     pub load_busy: f64,
     pub server_busy: f64,
 }
 
-/// How often better than the best peer and than the kernel's limit; over 1 is better.
+/// Ratios to the best competitor and to the kernel limit. Values above 1 are better.
 #[derive(Debug, Default, Serialize)]
 pub struct Ratios {
     pub value_to_best_peer: Option<f64>,
@@ -100,7 +100,7 @@ impl Machine {
 }
 
 impl Entry {
-    /// The processor time of one of two servers.
+    /// Returns the median CPU time of one server of a cluster.
     fn server_cpu(&self, index: usize) -> Option<f64> {
         median(self.samples.iter().filter_map(|s| Some(s.sides_us?[index])).collect())
     }
@@ -123,7 +123,7 @@ impl Report {
         Report { machine, rows, peers: peers.to_vec(), entries: BTreeMap::new() }
     }
 
-    /// Takes in one run.
+    /// Records the outcome of one run.
     pub fn add(&mut self, scenario: &Scenario, peer: &Peer, outcome: Outcome) {
         for (n, row) in scenario.rows.iter().enumerate() {
             let entry = self.entries.entry((row.key, peer.key)).or_default();
@@ -139,12 +139,12 @@ impl Report {
         self.entries.values().any(|entry| !entry.failures.is_empty())
     }
 
-    /// The medians of one server for one row.
+    /// Returns the medians of one server for one row.
     pub fn median(&self, row: &str, peer: &Peer) -> Option<Median> {
         self.entries.iter().find(|((r, p), _)| *r == row && *p == peer.key)?.1.median()
     }
 
-    /// The table for people.
+    /// Renders the report as a text table.
     pub fn table(&self) -> String {
         let m = &self.machine;
         let mut out = String::new();
@@ -222,7 +222,7 @@ impl Report {
         let _ = writeln!(out, "{}{sides}", line.trim_end());
     }
 
-    /// How a server's medians compare, in one row.
+    /// Compares one server's medians with the competitors and the kernel limit.
     pub fn ratios(&self, row: &Row, own: &Median) -> Ratios {
         let medians_of = |role: Role| -> Vec<Median> {
             self.peers.iter().filter(|p| p.role == role).filter_map(|p| self.median(row.key, p)).collect()
@@ -244,7 +244,7 @@ impl Report {
         }
     }
 
-    /// Everything, for machines.
+    /// Renders the report as JSON.
     pub fn json(&self) -> serde_json::Result<String> {
         let rows: Vec<_> = self.rows.iter().map(|row| self.json_row(row)).collect();
         let report = serde_json::json!({ "run": self.machine, "rows": rows });
@@ -287,7 +287,7 @@ impl Report {
     }
 }
 
-/// The middle, or the mean of the two middle ones.
+/// Returns the median, or `None` if `values` is empty.
 pub fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_unstable_by(f64::total_cmp);
     let upper = values.get(values.len() / 2)?;

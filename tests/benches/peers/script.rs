@@ -1,35 +1,36 @@
-//! What one publisher sends: a lap of ready-made publishes, written once, in which only the sequence
-//! numbers are renewed from lap to lap. So a publish costs the generator a few nanoseconds and the
-//! kernel's copy.
+//! Pre-encoded publishes that a publisher sends in a loop.
+//!
+//! Only the sequence numbers change between laps of the loop, so a publish costs the generator a
+//! few nanoseconds plus the kernel's copy.
 
 use crate::count::{update_stamp_seq, write_stamp, STAMP_LEN};
 use crate::net::Conn;
 use crate::peers::Protocol;
 use std::io;
 
-/// Bytes given to the socket at once: what a busy pipelining client has in its buffer.
+/// The size of one write, typical of a busy pipelining client.
 const SEND_BYTES: usize = 64 << 10;
 
-/// Messages of a lap at least, so that short laps do not make short writes.
+/// The number of messages to which a short lap is padded, to avoid small writes.
 const LAP_MESSAGES: usize = 1024;
-/// Bytes of a lap that is only long to make long writes.
+/// The limit on payload bytes when padding a lap.
 const LAP_BYTES: usize = 256 << 10;
 
-/// One publisher's lap and where it stands in it.
+/// A publisher's encoded lap and its position in it.
 pub struct Script {
     lap: Vec<u8>,
-    /// Where each message of the lap starts, and where its stamp; with one more start at the end.
+    /// The offsets of each message and of its stamp, followed by a sentinel for the end of the lap.
     offsets: Vec<(u32, u32)>,
-    /// Bytes of the lap that are sent.
+    /// The number of bytes of this lap that have been sent.
     sent: usize,
-    /// Messages of the lap with their present number.
+    /// The number of messages of this lap whose sequence number is up to date.
     stamped: usize,
-    /// Messages taken on since the start, sent or about to be.
+    /// The total number of messages stamped, whether sent or about to be.
     pub issued: u64,
 }
 
 impl Script {
-    /// A lap over channels, in their order, repeated where it would be short.
+    /// Encodes one publish per channel, in order, and repeats the sequence if it is short.
     pub fn new(
         protocol: &dyn Protocol,
         publisher: usize,
@@ -52,13 +53,14 @@ impl Script {
         Script { lap, offsets, sent: 0, stamped: 0, issued: 0 }
     }
 
-    /// Messages of a lap.
+    /// Returns the number of messages in a lap.
     pub fn lap_len(&self) -> usize {
         self.offsets.len() - 1
     }
 
-    /// Sends up to `budget` further messages, as far as the socket takes them. Returns how many
-    /// were taken on; the rest of a message that did not fit goes first next time.
+    /// Sends up to `budget` more messages without blocking, and returns the number issued.
+    ///
+    /// The next call first completes any partial write.
     pub fn send(&mut self, conn: &mut Conn, budget: u64) -> io::Result<u64> {
         let issued_before = self.issued;
         while conn.writable {
@@ -85,7 +87,7 @@ impl Script {
         Ok(self.issued - issued_before)
     }
 
-    /// Whether everything taken on is with the kernel.
+    /// Returns `true` if all issued messages have been written to the socket.
     pub fn is_sent(&self) -> bool {
         self.sent == self.stamped_bytes()
     }

@@ -1,5 +1,6 @@
-//! One server under test as a process: found, started on a free port and pinned to the server's core,
-//! measured through /proc, killed at the end. Each run of each row has a fresh one.
+//! Server processes under test: locating, starting, CPU pinning, and measurement through `/proc`.
+//!
+//! Every run of a scenario starts fresh servers.
 
 use crate::peers::{Feature, Pair, Peer, Launch, Role};
 use anyhow::{bail, ensure, Context, Result};
@@ -17,38 +18,40 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// The core of the servers, and that of the generator.
+/// The core that servers are pinned to.
 pub const SERVER_CORE: usize = 0;
+/// The core that the load generator is pinned to.
 pub const LOAD_CORE: usize = 1;
 
-/// The file system that is in memory, as the kernel numbers it (`TMPFS_MAGIC`).
+/// The `statfs` type of tmpfs.
 const TMPFS_MAGIC: i64 = 0x0102_1994;
 
 /// How long a server may take to accept its first connection.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A running server.
+/// A running server process. It is killed on drop.
 pub struct Server {
     child: Child,
     dir: TempDir,
-    /// Its primary and the replica, if it has them.
+    /// The PostgreSQL primary and replica, if the server uses them.
     database: Option<[Postgres; 2]>,
-    /// Where it listens.
     pub addr: SocketAddr,
 }
 
-/// The servers that a work runs on: one, or two that behave as one, of which publishers have the first
-/// and subscribers the second.
+/// The servers of one run: a single server or a two-node cluster.
+///
+/// In a cluster, publishers connect to the first server and subscribers to the second.
 pub struct Deployment {
     servers: Vec<Server>,
-    /// How clients speak TLS, if they are to.
+    /// The clients' TLS configuration, if the scenario uses TLS.
     pub tls: Option<Arc<ClientConfig>>,
-    /// What both have in common. It goes after them.
+    /// A directory shared by the servers. Declared last, so that it is removed after they exit.
     _shared: TempDir,
 }
 
 impl Deployment {
-    /// Starts fresh ones, as a work needs them, which listen when this returns; two need not have met by then.
+    /// Starts the servers that the feature `needs` requires. On return they are listening, but may
+    /// not be linked yet.
     pub fn start(peer: &Peer, program: &Path, needs: Feature) -> Result<Deployment> {
         let shared = temp_dir()?;
         let certificate = (needs == Feature::Tls).then(|| shared.path().join("certificate.pem"));
@@ -68,23 +71,23 @@ impl Deployment {
         Ok(Deployment { servers, tls, _shared: shared })
     }
 
-    /// Whether it has two.
+    /// Returns `true` for a two-node cluster.
     pub fn is_pair(&self) -> bool {
         self.servers.len() == 2
     }
 
-    /// The server of publishers.
+    /// Returns the server that publishers connect to.
     pub fn first(&self) -> &Server {
         &self.servers[0]
     }
 
-    /// The server of subscribers.
+    /// Returns the server that subscribers connect to.
     pub fn last(&self) -> &Server {
         &self.servers[self.servers.len() - 1]
     }
 
-    /// Seconds of processor time that each has used, in steps of a clock tick; nothing of a second one
-    /// that there is not.
+    /// Returns each server's CPU time in seconds, at clock tick resolution. The second value is
+    /// zero for a single server.
     pub fn cpu(&self) -> Result<[f64; 2]> {
         let mut used = [0.0; 2];
         for (used, server) in used.iter_mut().zip(&self.servers) {
@@ -93,14 +96,14 @@ impl Deployment {
         Ok(used)
     }
 
-    /// The last that they said, for a failure's report.
+    /// Returns the last log lines of each server, for failure reports.
     pub fn log_tail(&self) -> String {
         self.servers.iter().map(Server::log_tail).collect::<Vec<_>>().join("; ")
     }
 }
 
 impl Server {
-    /// Starts a fresh one, which listens when this returns.
+    /// Starts a server and waits until it is listening.
     fn start(
         peer: &Peer,
         program: &Path,
@@ -115,7 +118,7 @@ impl Server {
         command.envs(database.iter().map(|[primary, _]| ("HUBBUB_STORE", primary.url("postgres"))));
         let log = File::create(dir.path().join("log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        // A child has the cores of the thread that starts it.
+        // A child inherits the CPU affinity of the thread that spawns it.
         pin(SERVER_CORE)?;
         let child = command.spawn().with_context(|| format!("cannot start {}", program.display()));
         pin(LOAD_CORE)?;
@@ -137,12 +140,12 @@ impl Server {
         Ok(())
     }
 
-    /// Seconds of processor time that it has used, in steps of a clock tick.
+    /// Returns the CPU time in seconds, at clock tick resolution.
     fn cpu(&self) -> Result<f64> {
         cpu_seconds(&self.child.id().to_string())
     }
 
-    /// Bytes of memory that it holds.
+    /// Returns the resident set size in bytes.
     pub fn rss(&self) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("no VmRSS")?;
@@ -150,12 +153,12 @@ impl Server {
         Ok(kib * 1024)
     }
 
-    /// Whether its files are not on a disk.
+    /// Returns `true` if the server's directory is on tmpfs.
     pub fn is_in_memory(&self) -> Result<bool> {
         Ok(statfs(self.dir.path())?.f_type == TMPFS_MAGIC)
     }
 
-    /// Bytes in its files.
+    /// Returns the size of the server's files, or of its message table in PostgreSQL.
     pub fn bytes_on_disk(&self) -> Result<u64> {
         if let Some([primary, _]) = &self.database {
             return Ok(primary.sql("postgres", "SELECT pg_table_size('hubbub.message')").parse()?);
@@ -164,7 +167,7 @@ impl Server {
         while let Some(dir) = dirs.pop() {
             for entry in std::fs::read_dir(dir)? {
                 let entry = entry?;
-                // A server may delete a file meanwhile.
+                // The server may delete files concurrently.
                 let Ok(metadata) = entry.metadata() else { continue };
                 match metadata.is_dir() {
                     true => dirs.push(entry.path()),
@@ -175,7 +178,7 @@ impl Server {
         Ok(bytes)
     }
 
-    /// The last that it said, for a failure's report.
+    /// Returns the last log lines, for failure reports.
     fn log_tail(&self) -> String {
         let log = std::fs::read(self.dir.path().join("log")).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
@@ -187,13 +190,13 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended by itself; then there is nothing to do.
+        // Errors mean that the server has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// A primary and its synchronous replica, which may use both cores.
+/// Starts a primary and a synchronous replica, which may use both cores.
 fn start_postgres() -> Result<[Postgres; 2]> {
     let mut both = CpuSet::new();
     [SERVER_CORE, LOAD_CORE].into_iter().for_each(|core| both.set(core));
@@ -204,21 +207,21 @@ fn start_postgres() -> Result<[Postgres; 2]> {
     Ok([primary, replica])
 }
 
-/// Seconds of processor time of a process: user and system.
+/// Returns the user and system CPU time of a process, in seconds.
 pub fn cpu_seconds(pid: &str) -> Result<f64> {
     cpu_field_seconds(pid, 2)
 }
 
-/// The first so many of utime, stime, and those of the children that have ended, in seconds.
+/// Returns the sum of the first `count` of `utime`, `stime`, `cutime` and `cstime`, in seconds.
 fn cpu_field_seconds(pid: &str, count: usize) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The name before the last parenthesis may hold anything; utime is field 14.
+    // The command name in parentheses may contain any character. `utime` is field 14.
     let (_, fields) = stat.rsplit_once(") ").context("/proc/PID/stat is not as expected")?;
     let total_ticks = fields.split(' ').skip(11).take(count).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
     Ok(total_ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// What other programs do to the two cores from one moment on.
+/// Measures the CPU use of unrelated processes on the two benchmark cores.
 pub struct BackgroundLoad {
     started: Instant,
     initial_cpu_seconds: f64,
@@ -229,13 +232,14 @@ impl BackgroundLoad {
         Ok(BackgroundLoad { initial_cpu_seconds: BackgroundLoad::total_cpu_seconds()?, started: Instant::now() })
     }
 
-    /// Share of the two cores that they used, once every server started here has ended.
+    /// Returns the fraction of both cores used since the start. Valid only after all servers have
+    /// exited.
     pub fn utilization(&self) -> Result<f64> {
         let used = BackgroundLoad::total_cpu_seconds()? - self.initial_cpu_seconds;
         Ok((used / self.started.elapsed().as_secs_f64() / 2.0).max(0.0))
     }
 
-    /// Seconds that the two cores worked for others, ever.
+    /// Returns the cores' busy time since boot, excluding this process and its exited children.
     fn total_cpu_seconds() -> Result<f64> {
         let stat = std::fs::read_to_string("/proc/stat")?;
         let mut busy = 0;
@@ -251,7 +255,7 @@ impl BackgroundLoad {
     }
 }
 
-/// The program of a peer, or what to do to have it.
+/// Returns the path of a peer's executable. The error explains how to install it.
 pub fn find(peer: &Peer) -> Result<PathBuf, String> {
     if peer.role == Role::Kernel {
         return std::env::current_exe().map_err(|e| e.to_string());
@@ -262,7 +266,7 @@ pub fn find(peer: &Peer) -> Result<PathBuf, String> {
     if peer.role == Role::Hub {
         return build_hub(peer).map_err(|e| format!("{e:#}"));
     }
-    // Daemons are often kept where only root's PATH looks.
+    // Daemons are often in `sbin` directories, which only root's `PATH` includes.
     let path = std::env::var("PATH").unwrap_or_default() + ":/usr/local/sbin:/usr/sbin:/sbin";
     std::env::split_paths(&path)
         .map(|dir| dir.join(peer.program))
@@ -274,8 +278,8 @@ pub fn find(peer: &Peer) -> Result<PathBuf, String> {
         })
 }
 
-/// The hub of this checkout, brought up to date, unless `HUBBUB_TESTS_HUBBUBD` names another build: `deps/` beside it holds
-/// this benchmark.
+/// Builds the hub from this checkout and returns its path, unless `HUBBUB_TESTS_HUBBUBD` selects
+/// another build.
 fn build_hub(peer: &Peer) -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("HUBBUB_TESTS_HUBBUBD") {
         return Ok(path.into());
@@ -294,7 +298,7 @@ fn build_hub(peer: &Peer) -> Result<PathBuf> {
     Ok(target.join("release").join(peer.program))
 }
 
-/// What a program says of its version: the first line that has a digit.
+/// Returns the first line of a program's version output that contains a digit.
 pub fn version(peer: &Peer, program: &Path) -> String {
     if peer.role == Role::Kernel {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
@@ -302,32 +306,33 @@ pub fn version(peer: &Peer, program: &Path) -> String {
     }
     let output = Command::new(program).args(peer.version).stdin(Stdio::null()).output();
     let Ok(output) = output else { return "unknown".into() };
-    // nginx writes it to standard error.
+    // nginx prints its version to standard error.
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     let line = text.lines().find(|l| l.contains(|c: char| c.is_ascii_digit()));
     line.unwrap_or("unknown").trim().to_owned()
 }
 
-/// The first two numbers of a version; zeros if it has none.
+/// Returns the major and minor numbers in `version`. Missing numbers are zero.
 pub fn parse_version(version: &str) -> [u32; 2] {
     let start = version.find(|c: char| c.is_ascii_digit()).unwrap_or(version.len());
     let mut numbers = version[start..].split('.').map(|number| number.parse().unwrap_or(0));
     [0; 2].map(|_: u32| numbers.next().unwrap_or(0))
 }
 
-/// Binds the calling thread, and whatever it starts from then on, to one core.
+/// Pins the calling thread to one core. Processes that it spawns inherit the affinity.
 pub fn pin(core: usize) -> Result<()> {
     let mut cores = CpuSet::new();
     cores.set(core);
     sched_setaffinity(None, &cores).with_context(|| format!("cannot use core {core}"))
 }
 
-/// Whether both cores may be used.
+/// Returns `true` if the affinity mask includes both benchmark cores.
 pub fn has_two_cores() -> bool {
     sched_getaffinity(None).is_ok_and(|cores| cores.is_set(SERVER_CORE) && cores.is_set(LOAD_CORE))
 }
 
-/// Raises the limit on open files to what the largest rows need, here and in what is started.
+/// Raises the limit on open files to the hard limit, which must be at least `needed`. Child
+/// processes inherit it.
 pub fn raise_file_limit(needed: u64) -> Result<()> {
     let limit = getrlimit(Resource::Nofile);
     let maximum = limit.maximum.unwrap_or(u64::MAX);
@@ -336,13 +341,14 @@ pub fn raise_file_limit(needed: u64) -> Result<()> {
     Ok(())
 }
 
-/// Writes a new certificate and its key to a file, for a server; how clients speak TLS that trust no other.
+/// Writes a self-signed certificate and its key to `file`, and returns a client configuration that
+/// trusts only that certificate.
 fn generate_certificate(file: &Path) -> Result<Arc<ClientConfig>> {
     let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()])?;
     std::fs::write(file, generated.cert.pem() + &generated.signing_key.serialize_pem())?;
     let mut roots = RootCertStore::empty();
     roots.add(generated.cert.into())?;
-    // Some servers would choose a shorter key than others.
+    // Pin the cipher suite, because the servers prefer different key lengths.
     let mut provider = default_provider();
     provider.cipher_suites = vec![cipher_suite::TLS13_AES_256_GCM_SHA384];
     let config =

@@ -1,15 +1,13 @@
-//! The plot: rate and the server's processor time against subscribers and against channels, both
-//! axes logarithmic, as one SVG without scripts or fonts of its own. Pure.
+//! Plots throughput and server CPU time against the number of subscribers and channels, as a
+//! self-contained SVG with log-log axes.
 
 use crate::report::{Median, Report};
 use std::fmt::Write as _;
 
-/// One of the four panels.
 struct Panel {
     title: &'static str,
-    /// What is on the horizontal axis.
     x_label: &'static str,
-    /// Rows of the table, with their place on that axis.
+    /// Report rows and their x coordinates.
     points: &'static [(&'static str, f64)],
     value: fn(&Median) -> Option<f64>,
 }
@@ -38,10 +36,10 @@ const TOP: f64 = 40.0;
 const BOTTOM: f64 = 45.0;
 const LEGEND: f64 = 40.0;
 
-/// Colours that people with colour blindness can tell apart (Okabe and Ito).
+/// The Okabe-Ito palette, which is safe for color blindness.
 const COLORS: [&str; 7] = ["#d55e00", "#cc79a7", "#e69f00", "#0072b2", "#009e73", "#56b4e9", "#777777"];
 
-/// Draws the four panels; a panel without two points of any server says so.
+/// Renders the four panels and the legend.
 pub fn plot(report: &Report) -> String {
     let (width, height) = (2.0 * WIDTH, 2.0 * HEIGHT + LEGEND);
     let mut out = format!(

@@ -1,5 +1,6 @@
-//! The tests of the benchmark's pure parts: what finds messages in bytes, counts and checks them, and
-//! what compares. A benchmark without a test harness cannot hold tests, so they stand here together.
+//! Unit tests for the benchmark's parsing, counting and reporting.
+//!
+//! They are a separate target because a benchmark with `harness = false` cannot contain tests.
 #![allow(dead_code, clippy::unwrap_used)]
 
 mod count;
@@ -29,13 +30,13 @@ fn scenario(key: &str) -> &'static Scenario {
     SCENARIOS.iter().find(|s| s.key == key).unwrap()
 }
 
-/// The servers that pass messages on.
+/// Returns the keys of all servers that deliver to subscribers.
 fn pub_sub_peers() -> impl Iterator<Item = &'static str> {
     let is_pub_sub = |p: &&Peer| [Feature::PubSub, Feature::Http].iter().any(|f| p.features.contains(f));
     PEERS.iter().filter(is_pub_sub).map(|p| p.key)
 }
 
-/// A delivery as the server writes it, of channel `c000001` and publisher `p000`.
+/// Encodes a message from publisher `p000` on channel `c000001`, as the server `key` would.
 fn delivery(key: &str, seq: u64, payload: &[u8]) -> Vec<u8> {
     let (text, length) = (String::from_utf8(payload.to_vec()).unwrap(), payload.len());
     let object = format!(
@@ -60,7 +61,7 @@ fn delivery(key: &str, seq: u64, payload: &[u8]) -> Vec<u8> {
     }
 }
 
-/// A WebSocket frame as a server writes it.
+/// Encodes a WebSocket frame as a server would.
 fn frame(text: &str) -> Vec<u8> {
     let head = match text.len() {
         length @ ..126 => vec![0x81, length as u8],

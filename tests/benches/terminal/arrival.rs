@@ -1,6 +1,7 @@
-//! How soon a message stands on the screen: from when another client of the hub has it back on its
-//! socket, while somebody types. The hub writes to one after the other: where the screen was first,
-//! the time is nothing.
+//! Measures the latency from a message's arrival to its display, while the user is typing.
+//!
+//! The reference time is when a raw client receives the same message. If the hub writes to the
+//! terminal first, the latency may be zero.
 
 use crate::floor::Baseline;
 use crate::publisher::{wait_subscribed, Echo};
@@ -12,13 +13,13 @@ use hubbub_tests::Hub;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// One frame of a display.
+/// One frame at 60 Hz.
 const TARGET_MS: f64 = 16.0;
-/// The longest pause between two messages: some frames, and no multiple of one.
+/// The longest pause between messages. It spans several frames, but is not a multiple of one.
 const MAX_GAP: Duration = Duration::from_millis(90);
-/// How often somebody types: as fast as people do.
+/// Approximates human typing speed.
 const KEYSTROKE_INTERVAL: Duration = Duration::from_millis(100);
-/// How much is typed before it is taken back.
+/// The number of characters typed before they are deleted again.
 const DRAFT_LEN: usize = 30;
 
 pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
@@ -34,7 +35,7 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
         let result = (0..options.samples).try_for_each(|number| {
             pauses.pause(MAX_GAP);
             let text = format!("arrival-{number:06}-");
-            // The screen is watched from before the message is sent: it may be there first.
+            // Start watching before publishing, because the terminal may receive the message first.
             let shown = std::thread::scope(|scope| {
                 let watcher = scope.spawn(|| {
                     let shown = terminal.wait_for_within(TIMEOUT, |screen| find_text(screen, &text));
@@ -55,7 +56,7 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     })
 }
 
-/// Types a draft and takes it back, again and again.
+/// Repeatedly types a draft and deletes it.
 fn type_until_done(keyboard: &Keyboard, done: &AtomicBool) {
     for stroke in 0.. {
         let key = if (stroke / DRAFT_LEN).is_multiple_of(2) { "z" } else { "\u{7f}" };

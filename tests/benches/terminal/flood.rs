@@ -1,5 +1,5 @@
-//! What the terminal does under a flood: what it writes, what it costs, whether it keeps up, and how
-//! soon after the end the last message is there.
+//! Measures the terminal under a message flood: its output rate, CPU and memory use, and lag at the
+//! end.
 
 use crate::publisher::{wait_subscribed, Flood};
 use crate::table::Table;
@@ -8,7 +8,7 @@ use anyhow::{ensure, Context, Result};
 use hubbub_tests::Hub;
 use std::time::{Duration, Instant};
 
-/// When the memory of a flood is what it should stay at.
+/// The time after which memory use should be stable.
 const WARM_UP: Duration = Duration::from_secs(2);
 const MIB: f64 = (1u64 << 20) as f64;
 

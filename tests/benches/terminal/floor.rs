@@ -1,6 +1,6 @@
-//! The least that can be measured here, at this moment: how soon a program that gives back what it
-//! reads is seen on its screen. It goes the same way as what is measured, and is looked at right after
-//! it, under the same load.
+//! Measures the overhead of the benchmark itself, as the echo latency of `cat` in a terminal.
+//!
+//! A baseline sample is taken right after each real one, so both are subject to the same load.
 
 use crate::{find_text, COLUMNS, TIMEOUT, ROWS};
 use anyhow::{Context, Result};
@@ -20,7 +20,7 @@ impl Baseline {
         Ok(Baseline { cat, samples: 0 })
     }
 
-    /// One more.
+    /// Measures one echo.
     pub fn sample(&mut self) -> Result<Duration> {
         self.samples += 1;
         let text = format!("\r\x1b[Kkey-{}-", self.samples);

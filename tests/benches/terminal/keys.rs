@@ -1,4 +1,4 @@
-//! How soon a key is visible in the input: at rest, and while a flood arrives in the open channel.
+//! Measures keystroke echo latency, when idle and during a flood in the open channel.
 
 use crate::floor::Baseline;
 use crate::publisher::{wait_subscribed, Flood};
@@ -8,9 +8,10 @@ use anyhow::{Context, Result};
 use hubbub_tests::{Hub, Terminal};
 use std::time::{Duration, Instant};
 
-/// What is typed, key by key.
+/// The text that is typed, one key at a time.
 const DRAFT: &str = "qwjkzxvbfypq";
-/// What of it is typed before the first key of which the time is taken: more than stands anywhere else.
+/// The number of keys typed before timing starts. This prefix must not occur elsewhere on the
+/// screen.
 const PREFIX_LEN: usize = 3;
 /// The longest pause between two keys.
 const MAX_GAP: Duration = Duration::from_millis(60);

@@ -1,18 +1,19 @@
-//! How soon the terminal of `hubbub` shows what arrives and what is typed, what it does under a flood,
-//! and how soon it is there.
+//! Benchmarks the terminal UI: startup time, message and keystroke latency, and behavior under a
+//! flood.
 //!
 //! ```text
 //! cargo bench -p hubbub-tests --bench terminal -- [OPTIONS]
 //! ```
 //!
-//! The real `hubbub` runs in a real pseudo-terminal; a time ends when the text stands on the screen
-//! that is made of its output. So reading and parsing that output is in every time: the rows `cat`
-//! say what that and the pseudo-terminal cost alone, with a program that only gives back what it reads,
-//! at the same moments: where they are long, the machine was busy with something else.
-//! The parser has a thread of its own and takes some tens of megabytes a second. Hub, publisher, parser
-//! and `hubbub` share the machine: with fewer than four cores, a flood measures how they share it too.
+//! `hubbub` runs in a pseudo-terminal, and a measurement ends when the text appears on the emulated
+//! screen. Every time therefore includes reading and parsing the output. The `cat` rows show that
+//! overhead alone; high values there mean that the machine was busy.
 //!
-//! `hubbub` is the one in `target/release`: after a change `cargo build --release` comes first.
+//! The parser runs on its own thread, at tens of megabytes per second. With fewer than four cores,
+//! a flood also measures contention between the hub, the publisher, the parser and `hubbub`.
+//!
+//! The benchmark uses the binaries in `target/release`, so run `cargo build --release` after a
+//! change.
 
 mod arrival;
 mod flood;
@@ -30,46 +31,44 @@ use std::process::ExitCode;
 use std::time::Duration;
 use table::Table;
 
-/// The channel in which everything happens.
 const CHANNEL: &str = "rapids";
-/// The name of the hub, as it stands on the screen once it is connected.
+/// The server's name, which appears on the screen once the client is connected.
 const SERVER: &str = "quayside";
-/// A window on half of a large display.
+/// With [`COLUMNS`], the size of a window that fills half of a large display.
 const ROWS: u16 = 50;
-/// The same.
 const COLUMNS: u16 = 120;
-/// How long a text may take to stand on the screen before it counts as never shown.
+/// How long to wait for text to appear on the screen.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Measure the terminal.
+/// Benchmark the terminal UI.
 #[derive(Parser)]
 #[command(name = "terminal", bin_name = "cargo bench -p hubbub-tests --bench terminal --")]
 struct Options {
-    /// How often everything is measured.
+    /// Number of times to repeat each measurement.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Messages a second of a flood, of 100 bytes each.
+    /// Flood rate, in 100-byte messages per second.
     #[arg(long, default_value_t = 50_000)]
     rate: u32,
-    /// Seconds of a flood.
+    /// Flood duration in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Messages and keys of which the times are taken, in each round.
+    /// Number of messages and keystrokes timed per round.
     #[arg(long, default_value_t = 300)]
     samples: usize,
-    /// Measure the terminal that talks line by line.
+    /// Measure the line-oriented mode instead of the full-screen UI.
     #[arg(long)]
     plain: bool,
-    /// Rows of which the name contains this: start, arrival, keys, flood.
+    /// Run only the benchmarks whose name contains this text: start, arrival, keys, flood.
     #[arg(long, default_value = "")]
     only: String,
-    /// What `cargo bench` says.
+    /// Passed by `cargo bench`.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
 impl Options {
-    /// A terminal with `hubbub` in it that has the channel open.
+    /// Starts `hubbub` in a terminal with [`CHANNEL`] open.
     fn terminal(&self, hub: &Hub) -> Terminal {
         let plain = self.plain.then_some("--plain");
         let args = ["--name", "reader", "--join", CHANNEL].into_iter().chain(plain);
@@ -78,7 +77,7 @@ impl Options {
 }
 
 fn main() -> ExitCode {
-    // `cargo test --all-targets` runs benchmarks too, without `--bench`: there is nothing to test here.
+    // `cargo test --all-targets` also runs benchmarks, but without `--bench`.
     if !std::env::args().any(|arg| arg == "--bench") {
         println!("terminal: run with cargo bench -p hubbub-tests --bench terminal");
         return ExitCode::SUCCESS;
@@ -92,7 +91,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// What is measured, by name.
+/// A benchmark's name and function.
 type Benchmark = (&'static str, fn(&Options, &Hub, &mut Table) -> Result<()>);
 
 const BENCHMARKS: &[Benchmark] = &[
@@ -109,7 +108,7 @@ fn measure(options: &Options) -> Result<()> {
     for round in 0..options.rounds {
         for (name, benchmark) in BENCHMARKS.iter().filter(|(name, _)| name.contains(&options.only)) {
             eprintln!("round {} of {}: {name}", round + 1, options.rounds);
-            // Each its own, so that none finds what another has left.
+            // A fresh hub keeps the benchmarks independent.
             let hub = hub::builder().name(SERVER).try_start().map_err(Error::msg)?;
             benchmark(options, &hub, &mut table)?;
         }
@@ -118,7 +117,7 @@ fn measure(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Whether a text stands anywhere on the screen.
+/// Returns `Some` if `text` appears anywhere on the screen.
 fn find_text(screen: &vt100::Screen, text: &str) -> Option<()> {
     let (_, columns) = screen.size();
     screen.rows(0, columns).any(|row| row.contains(text)).then_some(())
@@ -128,7 +127,7 @@ fn millis(time: Duration) -> f64 {
     time.as_secs_f64() * 1e3
 }
 
-/// Pauses of no pattern that are the same in every run.
+/// A deterministic sequence of pseudo-random pauses.
 struct Pauses(std::vec::IntoIter<u8>);
 
 impl Pauses {
@@ -136,7 +135,7 @@ impl Pauses {
         Pauses(hubbub_tests::noise(7, count).into_iter())
     }
 
-    /// Sleeps for up to a part of this.
+    /// Sleeps for a pseudo-random fraction of `max`.
     fn pause(&mut self, max: Duration) {
         let fraction = self.0.next().unwrap_or(128);
         std::thread::sleep(max * u32::from(fraction) / 256);

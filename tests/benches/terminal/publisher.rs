@@ -1,4 +1,4 @@
-//! Who publishes: one message now and then whose arrival at a socket is noted, or a flood at a rate.
+//! Publishers for the benchmarks: single timed messages, or a flood at a fixed rate.
 
 use crate::CHANNEL;
 use anyhow::{bail, ensure, Context, Result};
@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// How often a flood writes: many times a frame, so that it is no row of lumps.
+/// The interval between a flood's writes. Much shorter than a frame, so that the load is smooth.
 const TICK: Duration = Duration::from_millis(2);
-/// Bytes of one message's text.
+/// The payload size in bytes.
 const PAYLOAD_LEN: usize = 100;
 
-/// Waits until the terminal listens.
+/// Waits until the terminal has subscribed to the channel.
 pub fn wait_subscribed(hub: &Hub) {
     let mut client = hub.client(Encoding::Json);
     hubbub_tests::wait::until("the terminal to listen", || {
@@ -24,7 +24,7 @@ pub fn wait_subscribed(hub: &Hub) {
     });
 }
 
-/// A raw client that publishes and hears itself: when its message is back, it had arrived at a socket.
+/// A raw client that is subscribed to its own messages, to timestamp their arrival.
 pub struct Echo(Socket);
 
 impl Echo {
@@ -35,7 +35,7 @@ impl Echo {
         Echo(socket)
     }
 
-    /// Publishes, and says when it was back.
+    /// Publishes `text` and returns the time at which it was received back.
     pub fn publish(&mut self, text: &str) -> Result<Instant> {
         self.0.send(format!("{{\"op\":\"publish\",\"channel\":\"{CHANNEL}\",\"data\":\"{text}\"}}\n"));
         let line = self.0.line().context("the hub has closed")?;
@@ -45,29 +45,27 @@ impl Echo {
     }
 }
 
-/// Messages at a rate, from a thread of its own, until it is stopped.
+/// A background thread that publishes at a fixed rate.
 pub struct Flood {
     stop: Arc<AtomicBool>,
     sender: Option<JoinHandle<Result<FloodStats>>>,
 }
 
-/// What a flood has sent.
+/// Statistics of a finished flood.
 pub struct FloodStats {
-    /// Messages.
     pub messages: u64,
-    /// For how long.
     pub duration: Duration,
     /// When the last byte was handed to the kernel.
     pub ended_at: Instant,
 }
 
 impl FloodStats {
-    /// Messages a second.
+    /// Returns the messages per second.
     pub fn rate(&self) -> f64 {
         self.messages as f64 / self.duration.as_secs_f64()
     }
 
-    /// By what the last message is known on a screen.
+    /// Returns the text that identifies the last message on the screen.
     pub fn last_marker(&self) -> String {
         marker(self.messages - 1)
     }
@@ -82,7 +80,6 @@ impl Flood {
         Ok(Flood { stop, sender: Some(sender) })
     }
 
-    /// Ends it.
     pub fn stop(mut self) -> Result<FloodStats> {
         self.stop.store(true, Ordering::Relaxed);
         match self.sender.take().map(JoinHandle::join) {
@@ -109,12 +106,12 @@ fn send(mut stream: TcpStream, rate: u32, stopped: &AtomicBool) -> Result<FloodS
     let mut batch = Vec::new();
     while !stopped.load(Ordering::Relaxed) {
         let due = (start.elapsed().as_secs_f64() * f64::from(rate)) as u64;
-        // What a stall has held up is made up for in pieces, so that memory stays.
+        // After a stall, catch up in limited steps to bound the batch size.
         let due = due.min(messages + u64::from(rate / 10).max(1));
         batch.clear();
         for number in messages..due {
             let text = format!("{:.<PAYLOAD_LEN$}", marker(number));
-            // Without an id nothing is answered.
+            // A publish without an `id` gets no reply on success.
             writeln!(batch, r#"{{"op":"publish","channel":"{CHANNEL}","data":"{text}"}}"#)?;
         }
         stream.write_all(&batch).context("the hub takes no more")?;
@@ -125,13 +122,13 @@ fn send(mut stream: TcpStream, rate: u32, stopped: &AtomicBool) -> Result<FloodS
     if messages == 0 {
         bail!("the flood was over before its first message");
     }
-    // What was refused would be said here; nothing is, so nothing is there to be read.
+    // Any response is an error.
     reader.set_nonblocking(true)?;
     let mut response = [0; 512];
     if let Ok(count @ 1..) = reader.read(&mut response) {
         bail!("the hub said to the flood: {}", String::from_utf8_lossy(&response[..count]));
     }
-    // Read to the end, so that the hub has taken all before the connection goes.
+    // Read until EOF, so that the hub has processed every message before the socket is closed.
     reader.set_nonblocking(false)?;
     stream.shutdown(std::net::Shutdown::Write)?;
     std::io::copy(&mut reader, &mut std::io::sink())?;

@@ -1,5 +1,4 @@
-//! How soon the terminal is there: from the start of the program until the screen shows the hub and
-//! the channel, so that somebody may type and be heard.
+//! Measures the time from launch until the screen shows the server and the channel.
 
 use crate::table::Table;
 use crate::{millis, find_text, Options, CHANNEL, TIMEOUT, SERVER};
@@ -7,7 +6,6 @@ use anyhow::{Context, Result};
 use hubbub_tests::Hub;
 use std::time::Instant;
 
-/// How often it is started in each round.
 const STARTS_PER_ROUND: usize = 20;
 
 pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {

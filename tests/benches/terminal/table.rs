@@ -1,6 +1,6 @@
-//! The table of what was measured: times and other figures, over all rounds.
+//! The result table, which aggregates the samples of all rounds.
 
-/// A figure: what it is, its unit, its values, and what it should not exceed.
+/// The samples of one metric, and an optional upper limit.
 struct Row {
     title: String,
     unit: &'static str,
@@ -8,17 +8,16 @@ struct Row {
     target: Option<f64>,
 }
 
-/// The table.
 #[derive(Default)]
 pub struct Table(Vec<Row>);
 
 impl Table {
-    /// Notes a value.
+    /// Records a sample.
     pub fn add(&mut self, title: &str, unit: &'static str, value: f64) {
         self.record(title, unit, value, None);
     }
 
-    /// Notes a value that should not exceed a target.
+    /// Records a sample that should not exceed `target`.
     pub fn add_with_target(&mut self, title: &str, unit: &'static str, value: f64, target: f64) {
         self.record(title, unit, value, Some(target));
     }
@@ -30,7 +29,7 @@ impl Table {
         }
     }
 
-    /// Prints all rows, and whether the targets were held.
+    /// Prints all rows, and whether each target was met.
     pub fn print(&self) {
         println!("{:<60}{:>7}{:>12}{:>12}{:>12}{:>12}", "", "values", "least", "median", "p99", "most");
         for row in &self.0 {

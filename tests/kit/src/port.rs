@@ -9,12 +9,13 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 
 /// Ports below Linux's default `ip_local_port_range`. All have five digits, which the terminal's snapshots rely on.
-/// The harness numbers subnets by their low 14 bits.
+/// The harness derives subnet addresses from the low 14 bits.
 const PORTS: Range<u16> = 16_384..32_768;
-/// Ports that a process claims at a time, at the cost of one file descriptor.
+/// The number of ports that a process claims at a time. Each block costs one file descriptor.
 const BLOCK_SIZE: u16 = 64;
 
-/// Returns an unbound address, for TCP and UDP, that no other test gets while this process runs.
+/// Returns an unbound address, valid for TCP and UDP, that is exclusive to the caller until this
+/// process exits.
 ///
 /// # Panics
 ///

@@ -51,7 +51,7 @@ pub fn program(name: &str) -> Option<Command> {
     Some(command)
 }
 
-/// Returns `target/clients`, the directory that `tests/clients/install` fills.
+/// Returns `target/clients`, the directory that `tests/clients/install` installs into.
 pub fn install_dir() -> PathBuf {
     let test = std::env::current_exe().expect("a running test knows its own path");
     test.ancestors().nth(3).expect("tests are in target/<profile>/deps").join("clients")
@@ -101,7 +101,7 @@ pub fn default_source_ip() -> io::Result<IpAddr> {
 pub struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    /// Requires the privilege to mount, and mounts `bytes` bytes over the directory `at`.
+    /// Mounts a tmpfs of `bytes` bytes at `mount_point`. Requires the privilege to mount.
     pub fn mount(mount_point: &Path, bytes: u64) -> Option<Tmpfs> {
         let mut mount = program("mount")?;
         mount.args(["-t", "tmpfs", "-o", &format!("size={bytes}"), "tmpfs"]).arg(mount_point);

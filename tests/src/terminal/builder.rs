@@ -1,4 +1,4 @@
-//! The configuration of a terminal: its size, the program in it, and that program's environment.
+//! Configuration of a terminal: its size, its program, and the program's environment.
 
 use super::screen::Shared;
 use super::{pty_size, Terminal};
@@ -9,11 +9,11 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// The environment variables that the program inherits. Without them it may not start, or not report why it failed.
-/// All others could change what it shows.
+/// Environment variables that the program needs in order to start and to report failures. All
+/// others are cleared, because they could affect its output.
 const INHERITED: &[&str] = &["PATH", "LD_LIBRARY_PATH", "RUST_BACKTRACE", "LLVM_PROFILE_FILE", "TMPDIR"];
 
-/// The configuration of a terminal.
+/// Configures and starts a [`Terminal`].
 pub struct Builder {
     program: Option<PathBuf>,
     servers: Vec<String>,
@@ -54,12 +54,12 @@ impl Default for Builder {
 }
 
 impl Builder {
-    /// Connects to this hub. With several, the next one is used when one is lost.
+    /// Adds a hub to `--server`. The client fails over between hubs in order.
     pub fn hub(self, hub: &Hub) -> Self {
         self.server(hub.addr())
     }
 
-    /// Connects to this address. With several, the next one is used when one is lost.
+    /// Adds an address to `--server`. The client fails over between addresses in order.
     pub fn server(mut self, addr: impl ToString) -> Self {
         self.servers.push(addr.to_string());
         self
@@ -83,12 +83,12 @@ impl Builder {
         self
     }
 
-    /// Supports 16 million colours.
+    /// Advertises 24-bit color support.
     pub fn true_color(self) -> Self {
         self.without_env("NO_COLOR").env("COLORTERM", "truecolor")
     }
 
-    /// Has dark text on a light background, and says so to programs that ask.
+    /// Reports dark text on a light background in response to color queries.
     pub fn light_background(mut self) -> Self {
         self.light_background = true;
         self
@@ -100,7 +100,8 @@ impl Builder {
         self
     }
 
-    /// Uses this home folder instead of a new and empty one, so that a later run finds the files of an earlier one.
+    /// Sets the home directory, so that files persist between runs. The default is a new temporary
+    /// directory.
     pub fn home(mut self, path: &Path) -> Self {
         self.home = Some(path.to_owned());
         self
@@ -112,7 +113,7 @@ impl Builder {
         self
     }
 
-    /// Does not record the output, for programs that write for a long time.
+    /// Disables recording of the raw output, for long-running programs.
     pub fn discard_output(mut self) -> Self {
         self.record_output = false;
         self
@@ -147,7 +148,7 @@ impl Builder {
             .slave
             .spawn_command(command)
             .unwrap_or_else(|e| panic!("starting {}: {e}", program.display()));
-        // While this end is open, the end of the program would not be noticed.
+        // The reader gets EOF only after every handle to this side is closed.
         drop(pair.slave);
         let output = pair.master.try_clone_reader().unwrap_or_else(|e| panic!("no way to read: {e}"));
         let input = pair.master.take_writer().unwrap_or_else(|e| panic!("no way to write: {e}"));

@@ -1,9 +1,10 @@
-//! Handles what a terminal receives besides the screen: title, bell, clipboard, modes that vt100 does not track,
-//! and queries, which it answers like an xterm.
+//! Handles the control sequences that `vt100` delegates to callbacks.
+//!
+//! Tracks the title, bell, clipboard and additional modes, and responds to queries like xterm.
 
 use vt100::{Callbacks, Screen};
 
-/// What has been received so far.
+/// Terminal state outside the screen.
 #[derive(Default)]
 pub struct Xterm {
     pub title: String,
@@ -14,14 +15,13 @@ pub struct Xterm {
     pub keyboard: usize,
     pub synchronized: bool,
     pub updates: u64,
-    /// Answers to the program's queries.
+    /// Responses to queries, not yet sent to the program.
     pub responses: Vec<u8>,
     /// Whether the terminal has dark text on a light background.
     light_background: bool,
 }
 
 impl Xterm {
-    /// A terminal with dark text on a light background, or the other way round.
     pub fn new(light_background: bool) -> Xterm {
         Xterm { light_background, ..Xterm::default() }
     }
@@ -70,16 +70,16 @@ impl Callbacks for Xterm {
                 self.respond(&format!("\x1b[{};{}R", row + 1, column + 1));
             }
             (None, None, 'n') if param == 5 => self.respond("\x1b[0n"),
-            // A VT220 with colours.
+            // Identify as a VT220 with color support.
             (None, None, 'c') => self.respond("\x1b[?62;22c"),
             (Some(b'>'), None, 'c') => self.respond("\x1b[>1;10;0c"),
-            // Of these modes it supports one: synchronised updates.
+            // DECRQM: only mode 2026 (synchronized updates) is reported as supported.
             (Some(b'?'), Some(b'$'), 'p') => {
                 let status = if param == 2026 { 2 } else { 0 };
                 self.respond(&format!("\x1b[?{param};{status}$y"));
             }
             (Some(b'?'), None, 'h' | 'l') => {
-                // If vt100 does not know one mode of a sequence, it reports all of them.
+                // `vt100` passes on the whole sequence if any of its modes is unknown.
                 params.iter().flat_map(|p| p.first()).for_each(|mode| self.set_mode(*mode, final_byte == 'h'));
             }
             (Some(b'>'), None, 'u') => self.keyboard += 1,
@@ -113,7 +113,7 @@ impl Callbacks for Xterm {
     }
 }
 
-/// Decodes base64; `None` if it is invalid or not text.
+/// Decodes Base64. Returns `None` if the input is invalid or the result is not UTF-8.
 fn decode_base64(data: &[u8]) -> Option<String> {
     let (mut bytes, mut bits, mut bit_count) = (Vec::new(), 0u32, 0u32);
     for byte in data.iter().filter(|byte| **byte != b'=') {

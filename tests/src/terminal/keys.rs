@@ -1,4 +1,4 @@
-//! The bytes that a terminal sends for keys and the mouse, like an xterm. It sends nothing itself.
+//! Encodes keyboard and mouse input like xterm.
 
 /// Keys that xterm sends as `ESC [ letter`.
 const CURSOR_KEYS: &[(&str, char)] =
@@ -20,13 +20,14 @@ const TILDE_KEYS: &[(&str, u8)] = &[
     ("f11", 23),
     ("f12", 24),
 ];
-/// Keys that send one byte.
 const SINGLE_BYTE_KEYS: &[(&str, char)] =
     &[("enter", '\r'), ("tab", '\t'), ("backspace", '\u{7f}'), ("escape", '\u{1b}'), ("space", ' ')];
 
-/// The bytes of a key. Its name is one from the tables above or one character, after any of `ctrl-`, `alt-` and
-/// `shift-`. `None` if there is no such key, or it has no bytes of its own (`ctrl-enter` sends the same as
-/// `enter`).
+/// Encodes a key, given as a name from the tables above or a single character, with optional
+/// `ctrl-`, `alt-` and `shift-` prefixes.
+///
+/// Returns `None` if the key is unknown or has no distinct encoding. For example, `ctrl-enter` is
+/// indistinguishable from `enter`.
 pub fn encode(key: &str) -> Option<String> {
     let (mut name, mut shift, mut alt, mut ctrl) = (key, false, false, false);
     loop {
@@ -78,7 +79,7 @@ fn encode_character(name: &str, shift: bool, ctrl: bool) -> Option<char> {
     match (ctrl, shift) {
         (false, false) => Some(character),
         (false, true) => character.is_lowercase().then(|| character.to_uppercase().next()).flatten(),
-        // Control characters are the letters (and @[\]^_) minus 64, with or without shift.
+        // A control character is a letter, or one of @[\]^_, minus 64.
         (true, false) => {
             let upper = character.to_ascii_uppercase();
             ('@'..='_').contains(&upper).then(|| char::from(upper as u8 & 0x1f))
@@ -91,18 +92,15 @@ fn find<T: Copy>(table: &[(&str, T)], name: &str) -> Option<T> {
     table.iter().find(|(key, _)| *key == name).map(|(_, value)| *value)
 }
 
-/// The mouse buttons in SGR reports.
+/// A mouse button in an SGR report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Button {
-    /// The left one.
     Left,
-    /// The wheel, upwards.
     WheelUp,
-    /// The wheel, downwards.
     WheelDown,
 }
 
-/// An SGR mouse report. Rows and columns count from 0, as on the screen of the tests.
+/// Encodes an SGR mouse report. `row` and `column` are zero-based.
 pub fn mouse(button: Button, pressed: bool, row: u16, column: u16) -> String {
     let number = match button {
         Button::Left => 0,
@@ -113,9 +111,9 @@ pub fn mouse(button: Button, pressed: bool, row: u16, column: u16) -> String {
     format!("\x1b[<{number};{};{}{final_byte}", column + 1, row + 1)
 }
 
-/// The bytes of a paste while the program has bracketed paste on.
+/// Encodes a bracketed paste.
 pub fn paste(text: &str) -> String {
-    // Terminals send pasted line ends as the Enter key.
+    // Terminals send pasted line breaks as carriage returns.
     format!("\x1b[200~{}\x1b[201~", text.replace("\r\n", "\r").replace('\n', "\r"))
 }
 

@@ -1,9 +1,9 @@
-//! A real pseudo-terminal with a screen, keyboard and mouse. It runs `hubbub` or any other program, and parses its
-//! output on a separate thread. Tests wait for text on the screen, and continue as soon as it appears.
+//! Runs `hubbub` or another program in a pseudo-terminal with an emulated screen, keyboard and
+//! mouse.
 //!
-//! Each terminal has two threads. One only reads, so that the time of each read is exact; the other parses. The
-//! queue between them is bounded: as with a real terminal, a program that writes faster than the screen is updated
-//! has to wait.
+//! Each terminal has two threads: a reader, which only timestamps the output, and a parser, which
+//! updates the screen. The queue between them is bounded, so a program that writes too fast blocks,
+//! as it would in a real terminal.
 
 mod builder;
 mod ears;
@@ -35,15 +35,15 @@ pub struct Terminal {
     master: Mutex<Box<dyn MasterPty + Send>>,
     pid: u32,
     home: PathBuf,
-    /// The home folder, unless the test provides one.
+    /// Owns the home directory, unless the test provided its own.
     _temp_home: Option<tempfile::TempDir>,
 }
 
-/// The program's input, shared by the test and the terminal's own answers.
+/// The program's input, shared by the test and by responses to terminal queries.
 type Input = Arc<Mutex<Box<dyn Write + Send>>>;
 
 impl Terminal {
-    /// Configures a terminal that runs `hubbub`.
+    /// Returns a builder, which runs `hubbub` by default.
     pub fn builder() -> Builder {
         Builder::default()
     }
@@ -53,25 +53,26 @@ impl Terminal {
         Terminal::builder().hub(hub).args(args.iter().copied()).start()
     }
 
-    /// Types these characters.
     pub fn type_text(&self, text: &str) {
         self.send(text.as_bytes());
     }
 
-    /// Types a line and Enter.
+    /// Types `line` and presses Enter.
     pub fn type_line(&self, line: &str) {
         self.type_text(&format!("{line}\r"));
     }
 
-    /// Presses one key, by its name: `a`, `enter`, `alt-1`, `ctrl-k`, `page-up`, `shift-tab`, `f1`. After `escape`,
-    /// wait for its effect: together with the next key it would mean `alt-`.
+    /// Presses a key, such as `a`, `enter`, `alt-1`, `ctrl-k`, `page-up`, `shift-tab` or `f1`.
+    ///
+    /// After `escape`, wait for its effect. Otherwise the program may read the next key as an
+    /// `alt-` combination.
     #[track_caller]
     pub fn press(&self, key: &str) {
         let Some(bytes) = keys::encode(key) else { panic!("a terminal has no key {key:?}") };
         self.type_text(&bytes);
     }
 
-    /// Pastes text, in brackets if the program has asked for them, otherwise as if typed.
+    /// Pastes `text`, as a bracketed paste if the program has enabled that mode.
     pub fn paste(&self, text: &str) {
         let bytes = keys::paste(text);
         if self.modes().bracketed_paste {
@@ -81,12 +82,12 @@ impl Terminal {
         }
     }
 
-    /// Turns the wheel by one notch at this position. Rows and columns count from 0.
+    /// Scrolls the mouse wheel by one notch at a zero-based position.
     pub fn scroll(&self, button: Button, row: u16, column: u16) {
         self.type_text(&keys::mouse(button, true, row, column));
     }
 
-    /// Clicks with the left button. Rows and columns count from 0.
+    /// Clicks the left button at a zero-based position.
     pub fn click(&self, row: u16, column: u16) {
         self.type_text(&keys::mouse(Button::Left, true, row, column));
         self.type_text(&keys::mouse(Button::Left, false, row, column));
@@ -98,19 +99,18 @@ impl Terminal {
         input.write_all(bytes).and_then(|()| input.flush()).unwrap_or_else(|e| panic!("typing: {e}"));
     }
 
-    /// A handle to type from another thread.
+    /// Returns a handle for typing from another thread.
     pub fn keyboard(&self) -> Keyboard {
         Keyboard(self.input.clone())
     }
 
-    /// Resizes the terminal.
     pub fn resize(&self, rows: u16, columns: u16) {
-        // Resize the screen first: what the program draws for the new size must not go to the old one.
+        // Resize the screen first, so that it is ready when the program redraws.
         self.shared.resize(rows, columns);
         lock(&self.master).resize(pty_size(rows, columns)).unwrap_or_else(|e| panic!("resizing: {e}"));
     }
 
-    /// The lines of the screen without trailing blanks, and without empty lines at the end.
+    /// Returns the screen's lines, without trailing spaces or trailing empty lines.
     pub fn lines(&self) -> Vec<String> {
         let mut lines = self.with_screen(screen::lines);
         while lines.last().is_some_and(String::is_empty) {
@@ -119,17 +119,17 @@ impl Terminal {
         lines
     }
 
-    /// The whole screen, one line per row, without trailing blanks.
+    /// Returns the whole screen, one line per row, without trailing spaces.
     pub fn screen(&self) -> String {
         self.with_screen(screen::lines).join("\n") + "\n"
     }
 
-    /// Passes the current screen to a closure, and returns its result.
+    /// Calls `f` with the current screen.
     pub fn with_screen<T>(&self, f: impl FnOnce(&vt100::Screen) -> T) -> T {
         f(self.shared.view().screen())
     }
 
-    /// Waits for a line that contains this text, and returns it.
+    /// Waits for a line that contains `text`, and returns it.
     #[track_caller]
     pub fn wait_for_text(&self, text: &str) -> String {
         self.wait_for(&format!("{text:?}"), |screen| {
@@ -137,7 +137,7 @@ impl Terminal {
         })
     }
 
-    /// Waits until no line contains this text.
+    /// Waits until no line contains `text`.
     #[track_caller]
     pub fn wait_until_absent(&self, text: &str) {
         self.wait_for(&format!("{text:?} to go"), |screen| {
@@ -145,7 +145,7 @@ impl Terminal {
         });
     }
 
-    /// Waits for this text, and returns its row, counted from 0.
+    /// Waits for `text` and returns its zero-based row.
     #[track_caller]
     pub fn row_of(&self, text: &str) -> u16 {
         self.wait_for(&format!("{text:?}"), |screen| {
@@ -154,7 +154,7 @@ impl Terminal {
         })
     }
 
-    /// Waits until the line with the cursor, prompt and input, is this text.
+    /// Waits until the cursor's line, including the prompt, equals `text`.
     #[track_caller]
     pub fn wait_for_input(&self, text: &str) {
         self.wait_for(&format!("the cursor in {text:?}"), |screen| {
@@ -163,7 +163,7 @@ impl Terminal {
         });
     }
 
-    /// Passes each new state of the screen to a closure until it returns a result.
+    /// Calls `check` after each screen change until it returns a value. Panics on timeout.
     #[track_caller]
     pub fn wait_for<T>(&self, description: &str, check: impl FnMut(&vt100::Screen) -> Option<T>) -> T {
         match self.wait_for_within(wait::DEFAULT_TIMEOUT, check) {
@@ -172,7 +172,7 @@ impl Terminal {
         }
     }
 
-    /// [`Terminal::wait_for`] with this limit.
+    /// Like [`Terminal::wait_for`], but returns `None` after `timeout`.
     pub fn wait_for_within<T>(
         &self,
         timeout: Duration,
@@ -181,12 +181,12 @@ impl Terminal {
         self.shared.wait_for(timeout, |view| check(view.screen()))
     }
 
-    /// [`Terminal::wait_for_within`] for everything about the terminal, not only the screen.
+    /// Like [`Terminal::wait_for_within`], but passes the whole [`View`] to `check`.
     pub fn wait_for_view<T>(&self, timeout: Duration, check: impl FnMut(&View) -> Option<T>) -> Option<T> {
         self.shared.wait_for(timeout, check)
     }
 
-    /// Waits until the program has written nothing for this long.
+    /// Waits until the program has produced no output for `idle`.
     pub fn wait_until_idle(&self, idle: Duration) {
         let mut written = self.bytes_written();
         while let Some(total) =
@@ -196,7 +196,7 @@ impl Terminal {
         }
     }
 
-    /// One cell: its text and style. Rows and columns count from 0.
+    /// Returns the text and style of the cell at a zero-based position.
     #[track_caller]
     pub fn cell(&self, row: u16, column: u16) -> vt100::Cell {
         match self.with_screen(|screen| screen.cell(row, column).cloned()) {
@@ -205,49 +205,49 @@ impl Terminal {
         }
     }
 
-    /// The position of the cursor: row and column, counted from 0.
+    /// Returns the cursor's zero-based row and column.
     pub fn cursor(&self) -> (u16, u16) {
         self.with_screen(vt100::Screen::cursor_position)
     }
 
-    /// Rows and columns.
+    /// Returns the number of rows and columns.
     pub fn size(&self) -> (u16, u16) {
         self.with_screen(vt100::Screen::size)
     }
 
-    /// The title of the window.
+    /// Returns the window title.
     pub fn title(&self) -> String {
         self.shared.view().xterm().title.clone()
     }
 
-    /// How often the bell has rung.
+    /// Returns the number of times the bell has rung.
     pub fn bells(&self) -> usize {
         self.shared.view().xterm().bells
     }
 
-    /// The text that the program last copied to the clipboard.
+    /// Returns the text that the program last copied to the clipboard.
     pub fn clipboard(&self) -> Option<String> {
         self.shared.view().xterm().clipboard.clone()
     }
 
-    /// The modes that the program has switched on. A shell expects [`Modes::default`].
+    /// Returns the modes that the program has enabled. A shell expects [`Modes::default`].
     pub fn modes(&self) -> Modes {
         self.shared.view().modes()
     }
 
-    /// How many synchronised updates the program has drawn.
+    /// Returns the number of completed synchronized updates.
     pub fn updates(&self) -> u64 {
         self.shared.view().xterm().updates
     }
 
-    /// The names of the terminal's local flags. `ICANON` and `ECHO` are among them if the program has restored it
-    /// for the shell.
+    /// Returns the names of the termios local flags, which include `ICANON` and `ECHO` outside raw
+    /// mode.
     pub fn local_flags(&self) -> String {
         let termios = lock(&self.master).get_termios().expect("a pseudo-terminal has a line discipline");
         format!("{:?}", termios.local_flags)
     }
 
-    /// Checks that the terminal is in the state that a shell expects.
+    /// Asserts that the terminal is in the state that a shell expects.
     #[track_caller]
     pub fn assert_restored(&self) {
         let flags = self.local_flags();
@@ -256,32 +256,30 @@ impl Terminal {
         assert_eq!(modes, Modes::default(), "not all modes were reset");
     }
 
-    /// Everything that the program has written so far; nothing if the terminal does not record it.
+    /// Returns all output so far. Empty after [`Builder::discard_output`].
     pub fn raw_output(&self) -> Vec<u8> {
         self.shared.view().bytes().to_vec()
     }
 
-    /// How many bytes the program has written so far.
+    /// Returns the total number of bytes that the program has written.
     pub fn bytes_written(&self) -> u64 {
         self.shared.view().bytes_written()
     }
 
-    /// The process.
     pub fn process(&self) -> Process {
         Process(self.pid)
     }
 
-    /// The process id.
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// The home folder of the program.
+    /// Returns the program's home directory.
     pub fn home(&self) -> &Path {
         &self.home
     }
 
-    /// Waits until the program ends and all its output is on the screen.
+    /// Waits until the program has exited and all its output is parsed, and returns its exit code.
     #[track_caller]
     pub fn exit_code(&self) -> u32 {
         let status =
@@ -291,12 +289,12 @@ impl Terminal {
         status.exit_code()
     }
 
-    /// Whether the program still runs.
+    /// Returns `true` if the program has not exited.
     pub fn is_running(&self) -> bool {
         lock(&self.child).try_wait().expect("a child can be waited for").is_none()
     }
 
-    /// The screen in a frame, for error messages.
+    /// Renders the screen with a border, for failure messages.
     pub fn framed(&self) -> String {
         let (_, columns) = self.size();
         let edge = "-".repeat(usize::from(columns));
@@ -317,19 +315,19 @@ impl Drop for Terminal {
     }
 }
 
-/// Types into a terminal from another thread.
+/// A handle for typing into a terminal from another thread.
 #[derive(Clone)]
 pub struct Keyboard(Input);
 
 impl Keyboard {
-    /// Types these characters. Returns whether the program still accepted them.
+    /// Types `text`. Returns `false` if the write fails because the program has exited.
     pub fn type_text(&self, text: &str) -> bool {
         let mut writer = lock(&self.0);
         writer.write_all(text.as_bytes()).and_then(|()| writer.flush()).is_ok()
     }
 }
 
-/// Ignores poisoning: a test that panicked while it held the lock left nothing inconsistent.
+/// Locks `mutex`, ignoring poisoning. A panicking test leaves the terminal's state consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

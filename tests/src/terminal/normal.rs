@@ -1,14 +1,14 @@
-//! Replaces what changes between runs in a screen with placeholders of the same width, so that columns stay
+//! Replaces text that varies between runs with placeholders of the same width, so that columns stay
 //! aligned.
 
-/// A rule: a pattern, and its replacement.
+/// A pattern and its replacement.
 ///
-/// In patterns, `0` is a digit, `h` a lower-case hex digit, `W` a weekday in three letters and `M` a month.
-/// Everything else stands for itself.
+/// In a pattern, `0` matches a digit, `h` a lowercase hex digit, `W` a three-letter weekday and `M`
+/// a three-letter month. Other characters match themselves.
 struct Rule {
     pattern: &'static str,
     replacement: &'static str,
-    /// Whether it applies only if there is no digit, letter, dot or colon right before or after it.
+    /// Whether the match must not be adjacent to a digit, letter, dot or colon.
     whole_word: bool,
 }
 
@@ -16,7 +16,7 @@ const fn rule(pattern: &'static str, replacement: &'static str, whole_word: bool
     Rule { pattern, replacement, whole_word }
 }
 
-/// The first matching rule wins, so longer patterns come before their parts.
+/// The first matching rule wins, so longer patterns come first.
 const RULES: &[Rule] = &[
     rule("hhhhhhhh-hhhh-hhhh-hhhh-hhhhhhhhhhhh", "xxxxxxxx-xxxx-xxxx-xxxx-xxxxxxxxxxxx", true),
     rule("hhhhhhhhhhhhhhhhhhhhhhhhhhhhhhhh", "xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx", true),
@@ -29,20 +29,20 @@ const RULES: &[Rule] = &[
     rule("W 0000-00-00", "Www yyyy-mm-dd", true),
     rule("00:00:00", "hh:mm:ss", true),
     rule("00:00", "hh:mm", true),
-    // Free ports have five digits.
+    // Test ports have five digits.
     rule("127.0.0.1:00000", "127.0.0.1:ppppp", true),
     rule("[::1]:00000", "[::1]:ppppp", true),
-    // An origin: the name of a server, a dash and six hex digits.
+    // The suffix of an origin, which is a server name, a dash and six hex digits.
     rule("-hhhhhh", "-xxxxxx", false),
 ];
 
 const WEEKDAYS: &[&str] = &["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 const MONTHS: &[&str] = &["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
-/// Units of durations. The number before the unit is replaced together with its leading blanks, because the width
+/// Duration units. The number before a unit is replaced along with its padding, because the width
 /// of a right-aligned number varies.
 const UNITS: &[&str] = &[" ms", " µs", " us", " ns"];
 
-/// Replaces what changes between runs.
+/// Replaces IDs, dates, times, ports, durations and the version number with placeholders.
 pub fn normalize(text: &str) -> String {
     let characters: Vec<char> = text.chars().collect();
     let mut normalized = String::with_capacity(text.len());
@@ -84,7 +84,8 @@ impl Rule {
             end += width;
         }
         let is_alphanumeric = |c: Option<&char>| c.is_some_and(|c| c.is_alphanumeric());
-        // A word such as "re-decade" is not an origin: it has no digit, or continues.
+        // A word such as "re-decade" is not an origin suffix, which contains a digit and ends at a
+        // word boundary.
         let at_boundary = !is_alphanumeric(text.get(end));
         if self.whole_word {
             let before = start.checked_sub(1).and_then(|before| text.get(before));
@@ -97,7 +98,7 @@ impl Rule {
     }
 }
 
-/// The length of this release's version number, if it is at this place.
+/// Returns the length of the crate's version number if it occurs at `start`.
 fn version_len(text: &[char], start: usize) -> Option<usize> {
     let version = env!("CARGO_PKG_VERSION");
     let is_version_char = |c: Option<&char>| c.is_some_and(|c| c.is_alphanumeric() || *c == '.');
@@ -107,9 +108,9 @@ fn version_len(text: &[char], start: usize) -> Option<usize> {
     (is_match && !is_version_char(before) && !is_version_char(text.get(start + width))).then_some(width)
 }
 
-/// How many blanks and how many characters a duration at this place has.
+/// If a duration begins at `start`, returns the lengths of its padding and its number.
 fn duration_len(text: &[char], start: usize) -> Option<(usize, usize)> {
-    // Only at the start of the blanks and of the number.
+    // Do not match in the middle of the padding or the number.
     let before = start.checked_sub(1).and_then(|before| text.get(before));
     let continues_token = |c: &char| *c == ' ' || (text[start] != ' ' && (c.is_alphanumeric() || *c == '.'));
     if before.is_some_and(continues_token) {

@@ -1,5 +1,4 @@
-//! The output of a program as a screen, and waiting for changes of it. The terminal's threads update it, and the
-//! test reads it.
+//! The emulated screen, updated by the terminal's threads and observed by the test.
 
 use super::ears::Xterm;
 use super::lock;
@@ -9,16 +8,16 @@ use std::sync::mpsc::{sync_channel, Receiver, SyncSender};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Bytes per read: more than the kernel buffers for a pseudo-terminal.
+/// Bytes per read. Larger than the kernel's pseudo-terminal buffer.
 const READ_SIZE: usize = 64 << 10;
-/// How many reads may wait for the parser. It lets the program get some megabytes ahead at most.
+/// The capacity of the parser's queue, which limits the backlog to a few megabytes.
 const MAX_QUEUED_READS: usize = 64;
-/// A pause of this length separates two bursts.
+/// The minimum pause between two bursts of output.
 const BURST_GAP: Duration = Duration::from_millis(1);
-/// How many lines of scrollback are kept.
+/// The number of scrollback lines.
 const SCROLLBACK: usize = 1000;
 
-/// The output of the program so far.
+/// The state of the terminal after the output parsed so far.
 pub struct View {
     parser: vt100::Parser<Xterm>,
     bytes: Vec<u8>,
@@ -29,16 +28,14 @@ pub struct View {
     closed: bool,
 }
 
-/// The modes that the program has switched on.
+/// Terminal modes that the program has enabled.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Modes {
     /// The alternate screen, without scrollback.
     pub alternate_screen: bool,
     /// Mouse reports of any kind.
     pub mouse: bool,
-    /// Bracketed paste.
     pub bracketed_paste: bool,
-    /// A hidden cursor.
     pub cursor_hidden: bool,
     /// Application mode of the cursor keys.
     pub application_cursor: bool,
@@ -46,40 +43,41 @@ pub struct Modes {
     pub application_keypad: bool,
     /// Focus reports.
     pub focus: bool,
-    /// How often the enhanced keyboard protocol was switched on.
+    /// The depth of the enhanced keyboard protocol's mode stack.
     pub keyboard: usize,
-    /// An unfinished synchronised update. The screen does not change until it ends.
+    /// Whether a synchronized update is in progress. A real terminal freezes the screen until it
+    /// ends.
     pub synchronized: bool,
 }
 
 impl View {
-    /// The screen.
     pub fn screen(&self) -> &vt100::Screen {
         self.parser.screen()
     }
 
-    /// How many bytes the program has written.
+    /// Returns the total number of bytes that the program has written.
     pub fn bytes_written(&self) -> u64 {
         self.bytes_written
     }
 
-    /// How many bursts of output there were, separated by pauses of at least a millisecond. Each frame of a program
-    /// is one burst, even if it is not marked as an update.
+    /// Returns the number of output bursts, which are separated by pauses of at least 1 ms.
+    ///
+    /// This counts frames even if the program does not use synchronized updates.
     pub fn bursts(&self) -> u64 {
         self.bursts
     }
 
-    /// How many synchronised updates the program has drawn.
+    /// Returns the number of completed synchronized updates.
     pub fn updates(&self) -> u64 {
         self.xterm().updates
     }
 
-    /// When the last bytes were read, before they were parsed.
+    /// Returns the time at which the most recently parsed output was read.
     pub fn read_at(&self) -> Option<Instant> {
         self.read_at
     }
 
-    /// Whether the program has closed the terminal, and everything is parsed.
+    /// Returns `true` if the program has closed the terminal and all output is parsed.
     pub fn is_closed(&self) -> bool {
         self.closed
     }
@@ -108,13 +106,13 @@ impl View {
     }
 }
 
-/// The rows of the screen, without trailing blanks.
+/// Returns the rows of `screen`, without trailing spaces.
 pub fn lines(screen: &vt100::Screen) -> Vec<String> {
     let (_, columns) = screen.size();
     screen.rows(0, columns).map(|line| line.trim_end().to_owned()).collect()
 }
 
-/// The screen, shared by the threads that update it and the test that reads it.
+/// The view, shared between the parser thread and the test.
 pub struct Shared {
     view: Mutex<View>,
     changed: Condvar,
@@ -137,8 +135,9 @@ impl Shared {
         self.changed.notify_all();
     }
 
-    /// Calls a closure after each parsed piece until it returns a result, or until the limit. Unfinished
-    /// synchronised updates are skipped, because no terminal shows them.
+    /// Calls `check` after each parsed chunk until it returns a value or `timeout` elapses.
+    ///
+    /// Skips states within a synchronized update, which a real terminal would not display.
     pub fn wait_for<T>(&self, timeout: Duration, mut check: impl FnMut(&View) -> Option<T>) -> Option<T> {
         let deadline = Instant::now() + timeout;
         let mut view = self.view();
@@ -155,7 +154,7 @@ impl Shared {
         }
     }
 
-    /// Starts the two threads.
+    /// Starts the reader and parser threads.
     pub fn spawn_threads(self: &Arc<Self>, output: Box<dyn Read + Send>, input: Input) {
         let (sender, chunks) = sync_channel(MAX_QUEUED_READS);
         std::thread::spawn(move || read(output, &sender));
@@ -178,7 +177,7 @@ impl Shared {
             self.changed.notify_all();
             if !responses.is_empty() {
                 let mut input = lock(input);
-                // A program that has ended does not read the answers.
+                // The write fails if the program has exited.
                 let _ = input.write_all(&responses).and_then(|()| input.flush());
             }
         }

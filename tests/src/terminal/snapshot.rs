@@ -1,16 +1,17 @@
-//! Screens that are stored next to the tests: compares them, and updates them on request.
+//! Snapshot testing of terminal screens.
 
 use super::{normalize, Terminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// How long the screen must be unchanged before it is stored.
+/// How long the screen must be unchanged before a snapshot is written.
 const SETTLE_TIME: Duration = Duration::from_millis(300);
-/// The environment variable that updates the stored screens.
+/// The environment variable that rewrites the snapshots.
 const UPDATE_VAR: &str = "UPDATE_SCREENS";
 
-/// Checks that the screen becomes the one in `NAME.txt`, after [normalising](normalise) what changes between runs.
-/// With `UPDATE_SCREENS=1`, the current screen is stored instead, and you review the difference.
+/// Asserts that the [normalized](normalize) screen eventually matches the snapshot `NAME.txt`.
+///
+/// With `UPDATE_SCREENS=1`, overwrites the snapshot instead.
 #[track_caller]
 pub fn assert_screen(terminal: &Terminal, name: &str) {
     let path: PathBuf =
@@ -35,7 +36,7 @@ fn screen_text(screen: &vt100::Screen) -> String {
     super::screen::lines(screen).join("\n") + "\n"
 }
 
-/// Both screens, with a mark at each line that differs.
+/// Renders both screens, marking the lines that differ.
 fn diff(name: &str, expected: &str, actual: &str) -> String {
     let (expected, actual): (Vec<&str>, Vec<&str>) = (expected.lines().collect(), actual.lines().collect());
     let marked = |lines: &[&str], other_lines: &[&str]| -> String {

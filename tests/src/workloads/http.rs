@@ -1,4 +1,4 @@
-//! The largest and hostile HTTP requests.
+//! Worst-case HTTP workloads.
 
 use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
 use crate::{http, Hub};
@@ -36,7 +36,7 @@ fn bulk(hub: &Hub, measure: Measure<'_>) {
 }
 
 fn filters(hub: &Hub, measure: Measure<'_>) {
-    // All differ, and all pass the default priority.
+    // Each filter is distinct, and all of them match the default priority.
     let priorities = |n: usize| [1, 5, 25, 125].map(|unit| (1 + n / unit % 5).to_string()).join(",");
     let stream =
         |n: usize| hub.stream(&format!("/wide/{}?p=3,{}", ["json", "sse"][n % 2], priorities(n)), &[]);
@@ -89,7 +89,7 @@ fn bodies(hub: &Hub, measure: Measure<'_>) {
         for (path, body) in &requests {
             let mut socket = hub.socket();
             let head = format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}", body.len());
-            // The hub may refuse the request before the end of its body.
+            // The hub may reject the request before it has read the whole body.
             let _ = socket.try_send(format!("{head}\r\n\r\n{body}"));
             assert!(http::read(&mut socket).status < 500, "{path:.40}");
         }

@@ -1,5 +1,7 @@
-//! The largest and hostile operations of each protocol, run beside bystanders that only ping. Shared by the `latency` benchmark and
-//! the `hostile` suite.
+//! Worst-case workloads for each protocol, run alongside bystander clients that measure ping
+//! latency.
+//!
+//! Used by the `latency` benchmark and the `hostile` suite.
 
 mod http;
 mod mqtt;
@@ -15,11 +17,11 @@ use std::time::{Duration, Instant};
 
 /// The latency limit of `docs/internals/benchmarks.md`.
 const LATENCY_LIMIT: Duration = Duration::from_millis(100);
-/// The latency limit beside a fan-out of the largest messages.
+/// The latency limit during a fan-out of maximum-size messages.
 const BULK_LATENCY_LIMIT: Duration = Duration::from_millis(300);
 const PING_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Runs the measured part of a workload, after its set-up.
+/// A callback that runs and measures a workload's operation, after the setup.
 type Measure<'a> = &'a mut dyn FnMut(&mut dyn FnMut());
 
 /// The protocol of a workload or a bystander.
@@ -44,7 +46,7 @@ pub enum Clock {
     HubCpu,
 }
 
-/// An expensive operation and its set-up.
+/// An expensive operation and its setup.
 pub struct Workload {
     /// A description for reports.
     pub name: &'static str,
@@ -72,7 +74,7 @@ impl Protocol {
         }
     }
 
-    /// Connects a bystander, and returns a function that makes one round trip.
+    /// Connects a bystander and returns a function that performs one round trip.
     fn bystander(self, hub: &Hub) -> Box<dyn FnMut() + Send> {
         match self {
             Protocol::Native => {
@@ -124,7 +126,7 @@ fn ping_during(hub: &Hub, clock: Clock, operation: &mut dyn FnMut()) -> [Duratio
         let bystanders = Protocol::ALL.map(|protocol| {
             let mut ping = protocol.bystander(hub);
             ping();
-            // Dropping the sender stops the thread, also if the operation panics.
+            // Dropping the sender stops the thread, even if the operation panics.
             let (running, stopped) = mpsc::channel::<()>();
             let thread = scope.spawn(move || {
                 let mut worst = time(&mut ping);

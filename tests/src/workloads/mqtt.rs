@@ -1,4 +1,4 @@
-//! The largest and hostile MQTT packets.
+//! Worst-case MQTT workloads.
 
 use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
 use crate::brokers::{packet, text, Connect};
@@ -75,7 +75,7 @@ fn repeated_fields(hub: &Hub, measure: Measure<'_>) {
         for packet in &packets {
             let mut client = Connect::default().connect(hub);
             client.socket.send(packet);
-            // An acknowledgement or a DISCONNECT.
+            // Wait for an acknowledgment or a DISCONNECT.
             client.socket.bytes(1);
         }
     });

@@ -1,4 +1,4 @@
-//! The operations of the native protocol at their largest.
+//! Worst-case workloads for the native protocol.
 
 use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
 use crate::{wait, Client, Encoding, Hub, Socket};
@@ -25,7 +25,7 @@ fn connect_clients(hub: &Hub, count: usize) -> Vec<Client> {
     (0..count).map(|_| hub.client(Encoding::Json)).collect()
 }
 
-/// Patterns that all cover a channel of ten times `a`.
+/// Returns `count` distinct patterns that all match `a.a.a.a.a.a.a.a.a.a`.
 fn covering_patterns(count: usize) -> Vec<String> {
     let token = |bits: usize, t: usize| if bits >> t & 1 == 1 { "*" } else { "a" };
     (1..=count).map(|bits| (0..10).map(|t| token(bits, t)).collect::<Vec<_>>().join(".")).collect()
@@ -128,7 +128,8 @@ fn closed_clients(hub: &Hub, measure: Measure<'_>) {
 
 fn groups(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 100);
-    // What the channel cost before the groups came says nothing.
+    // Publish before the groups exist, so that any earlier cost estimate for the channel is too
+    // low.
     let channel = ["a"; 10].join(".");
     clients[0].call_json(json!({"op": "subscribe", "channels": covering_patterns(1_000)})).ok();
     clients[0].call(&format!("publish {channel} first")).ok();
@@ -154,12 +155,12 @@ fn provider_disconnect(hub: &Hub, measure: Measure<'_>) {
         let request = "{\"op\":\"request\",\"service\":\"pit\",\"timeout_ms\":600000}\n";
         requester.socket().send(request.repeat(40_000));
     }
-    // The provider must read what it is asked.
+    // Discard the requests, so that the provider is not closed as a slow consumer.
     let mut stream = provider.socket().stream().try_clone().expect("the socket is open");
     std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
     for requester in &mut requesters {
         requester.send("ping");
-        // Some requests are refused before.
+        // Skip the errors for rejected requests.
         while requester.reply("ping").lines() != ["ok pong"] {}
     }
     measure(&mut || {
@@ -168,7 +169,7 @@ fn provider_disconnect(hub: &Hub, measure: Measure<'_>) {
     });
 }
 
-/// Clients that read everything that they are sent, until the test ends.
+/// Connects `count` clients that send `commands` and then discard all input.
 fn add_subscribers(hub: &Hub, count: usize, commands: impl Fn(usize) -> String) {
     let mut sockets: Vec<Socket> = (0..count).map(|_| hub.socket()).collect();
     for (n, socket) in sockets.iter_mut().enumerate() {

@@ -1,4 +1,4 @@
-//! The largest and hostile NATS operations.
+//! Worst-case NATS workloads.
 
 use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
 use crate::brokers::Nats;
@@ -101,7 +101,7 @@ fn headers(hub: &Hub, measure: Measure<'_>) {
     let block = format!("NATS/1.0\r\n{headers}\r\n");
     measure(&mut || {
         client.socket.send(format!("HPUB ops {0} {0}\r\n{block}\r\nPING\r\n", block.len()));
-        // A PONG or an -ERR.
+        // Wait for PONG or -ERR.
         client.socket.expect_line();
     });
 }

@@ -1,4 +1,5 @@
-//! One script runs against the hub and against the broker that it stands in for, and must print the same.
+//! Differential tests: a script must print the same output against the hub and against the
+//! reference broker.
 
 use crate::PORTS;
 use hubbub_tests::brokers::{packet, text, Mqtt};

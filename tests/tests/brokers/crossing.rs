@@ -1,4 +1,4 @@
-//! Messages cross from each protocol to the others.
+//! Delivery between clients of different protocols.
 
 use crate::PORTS;
 use hubbub_tests::brokers::{packet, text, Connect, Nats};
@@ -55,7 +55,7 @@ fn headers_reply_channels_and_binary_payloads_cross_protocols() {
 
 hubbub_tests::on_every_store!(binary_payload_is_stored_and_forwarded_unchanged);
 
-/// The payload is large enough to be kept by reference.
+/// The payload is large enough to be queued by reference instead of copied.
 fn binary_payload_is_stored_and_forwarded_unchanged(disk: &Storage) {
     let beta = disk.hub_named("beta").data_dir(&disk.path().join("beta"));
     let hubs = [disk.hub(), beta]
@@ -69,7 +69,7 @@ fn binary_payload_is_stored_and_forwarded_unchanged(disk: &Storage) {
         nats.exchange(&format!("SUB {channel} 1"));
         mqtt.subscribe(channel, 0);
         worker.call(&format!("subscribe {channel} group=g ack=on")).ok();
-        // Confirmed once the other server knows of all subscriptions here.
+        // The reply confirms that the peer has received all of this server's subscriptions.
         hubs[1].client(Encoding::Json).call(&format!("subscribe {channel}")).ok();
         mqtt.socket.send(packet(0x30, &[&text(channel), b"\0", &payload]));
 

@@ -1,6 +1,7 @@
-//! MQTT and NATS against the real hub: by hand, with the libraries of others, and beside mosquitto and nats-server.
+//! MQTT and NATS against a real server: with raw sockets, with third-party client libraries, and in
+//! comparison with mosquitto and nats-server.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)]
 
 mod compared;
 mod crossing;
@@ -13,5 +14,5 @@ mod sessions;
 mod shared;
 mod tours;
 
-/// The options for a port of each.
+/// Options that open an MQTT and a NATS listener on ephemeral ports.
 const PORTS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];

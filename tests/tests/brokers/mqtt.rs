@@ -1,4 +1,5 @@
-//! What MQTT's libraries hide: flow control, repetitions, time limits, and the frames of a WebSocket.
+//! MQTT behavior that client libraries hide: flow control, retransmission, timeouts and WebSocket
+//! framing.
 
 use hubbub_tests::brokers::{packet, text, Connect};
 use hubbub_tests::{noise, wait, Encoding, Hub};
@@ -62,7 +63,8 @@ fn retained_messages_precede_live_messages_without_duplicates() {
         for name in ["a", "b", "c", "d", "e"] {
             writer.publish(&topic(name), "old", true);
         }
-        // With a window of one message, the scan stands still until the reader acknowledges the first.
+        // With a Receive Maximum of 1, the scan of retained messages pauses until the first is
+        // acknowledged.
         let mut reader = Connect { id, expiry_s, properties: &[0x21, 0, 1], ..Connect::default() }.connect(&hub);
         reader.subscribe("other", 0);
         reader.subscribe(&topic("#"), 1);

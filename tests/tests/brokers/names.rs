@@ -1,4 +1,4 @@
-//! Channel names in Unicode, in every protocol.
+//! Unicode channel names across protocols.
 
 use crate::PORTS;
 use hubbub_tests::brokers::{packet, text, Connect, Mqtt, Nats};
@@ -105,7 +105,7 @@ fn alternative_spellings_do_not_bypass_acl() {
     }
     assert!(Nats::connect(&hub, "").exchange("PUB home.a%20b 0|").contains("Permissions Violation"));
 
-    // In MQTT these are other topics, and stay so.
+    // In MQTT these spellings are distinct topics, so they must not reach the denied channels.
     let mut mqtt = Connect::default().connect(&hub);
     assert_eq!(mqtt.publish("home/büro", "x", false), 0x87);
     for topic in ["home/b%C3%BCro", "home/bu\u{308}ro", "home/a%20b"] {

@@ -1,4 +1,4 @@
-//! What NATS clients get of the hub: its services, its other servers, and its kept channels.
+//! NATS clients: services, clustering, durable channels and transports.
 
 use crate::PORTS;
 use hubbub_tests::brokers::Nats;
@@ -149,6 +149,6 @@ fn slow_consumer_is_disconnected_at_queue_limit() {
     let [mut subscriber, mut publisher] = [(); 2].map(|()| Nats::connect(&hub, ""));
     subscriber.exchange("SUB a 1");
     let message = format!("PUB a 1000000|{}", "x".repeat(1_000_000));
-    // The kernel buffers some megabytes too. nats-server would queue 64 MiB.
+    // Kernel buffers absorb several more megabytes. nats-server would queue 64 MiB.
     assert!((0..60).any(|_| publisher.exchange(&message).is_empty() && hub.stat("slow_consumers") == 1));
 }

@@ -1,4 +1,5 @@
-//! The seam between the retained message of a new subscription and its live ones, where these take a slower path.
+//! The handover from a new subscription's retained message to live delivery, when live messages are
+//! delayed by a commit or a link.
 
 use hubbub_tests::brokers::Connect;
 use hubbub_tests::{Cluster, Hub};
@@ -8,7 +9,8 @@ use std::sync::Arc;
 /// A `DISCONNECT` that ends the session.
 const END_SESSION: [u8; 9] = [0xe0, 7, 0, 5, 0x11, 0, 0, 0, 0];
 
-/// Subscribes repeatedly at `reader` while a retained counter runs at `writer`. Each subscriber must see consecutive values.
+/// Subscribes repeatedly on `reader` while a retained counter is incremented on `writer`, and
+/// asserts that each subscriber receives consecutive values.
 fn assert_consecutive_values(writer: &Hub, reader: &Hub, expiry_s: u8) {
     let (mut writer, is_done) = (Connect::default().connect(writer), Arc::new(AtomicBool::new(false)));
     writer.publish("counter", "0", true);

@@ -1,4 +1,4 @@
-//! The rules count on every way that MQTT and NATS have to a message.
+//! ACL enforcement for MQTT and NATS clients.
 
 use crate::PORTS;
 use hubbub_tests::brokers::{Connect, Nats};
@@ -6,7 +6,8 @@ use hubbub_tests::{Client, Cluster, Hub};
 
 const NOT_AUTHORIZED: u8 = 0x87;
 
-/// A hub where Ann and Bob may use `team.>`, and its admin.
+/// Starts a hub where `ann` and `bob` may read and write `team.>`, and returns it with an admin
+/// client.
 fn team_hub() -> (Hub, Client) {
     let hub = Hub::with(PORTS);
     let mut admin = hub.operator();
@@ -45,7 +46,7 @@ fn acl_applies_to_mqtt_clients() {
     for filter in ["secret", "secret/#", "+", "$share/g/secret", "$share/g/secret/+", "$sys/#"] {
         assert_eq!(client.subscribe(filter, 0), NOT_AUTHORIZED, "{filter}");
     }
-    // `team` itself is not among hers, neither retained nor live.
+    // `team/#` also matches `team`, which Ann may not read, whether retained or live.
     root.publish("team", "retained", true);
     assert_eq!(client.subscribe("team/#", 0), 0);
     root.publish("team", "live", false);
@@ -108,7 +109,7 @@ fn wildcard_delivers_permitted_subset_and_follows_acl_changes() {
         assert_eq!((client.subscribe("#", qos), &*client.receive_and_ack()), (qos, "team/a retained"));
         client
     });
-    // Two of them, so that they share the encoding of a very large message.
+    // Two clients, so that they share the encoding of a large message.
     let mut nats = [(); 2].map(|()| Nats::connect(&hub, ann.token));
     assert_eq!(nats.each_mut().map(|client| client.exchange("SUB > 1")), [""; 2]);
 
@@ -145,7 +146,8 @@ fn restricted_shared_wildcard_does_not_starve_other_members() {
     let (local, remote) = (cluster.hub(0), cluster.hub(1));
     let mut admin = local.operator();
     admin.call("account add root role=admin").ok();
-    // The same account, so the narrow tokens would be in one private group if their rights did not count.
+    // All tokens belong to one account, so only their permissions put them in separate private
+    // groups.
     let [root, team, single_channel] =
         ["root", "root can=read=team.>", "root can=read=team.a"].map(|args| create_token(&mut admin, args));
     let [mut unrestricted, mut first, mut second, mut narrow] =

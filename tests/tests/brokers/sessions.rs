@@ -1,4 +1,4 @@
-//! Persistent sessions and retained messages of MQTT: across connections, restarts and servers.
+//! Persistent MQTT sessions and retained messages across reconnects, restarts and servers.
 
 use hubbub_tests::brokers::{packet, text, Connect};
 use hubbub_tests::{on_every_store, Cluster, Storage, Encoding, Hub};
@@ -88,7 +88,7 @@ fn connected_session_is_disconnected_on_stored_queue_overflow(disk: &Storage) {
     for n in 0..20 {
         writer.call(&format!("publish a {n}{}", "x".repeat(10_000))).ok();
     }
-    // It reads until the hub closes the connection, but acknowledges nothing.
+    // The client reads until the server closes the connection, but acknowledges nothing.
     app.socket.read_to_end();
 
     assert!(APP.connect(&hub).receive_and_ack().starts_with("a 0x"));

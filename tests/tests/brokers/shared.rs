@@ -1,4 +1,4 @@
-//! What becomes of the messages of a shared subscription when the session of a member ends (MQTT 5.0, section 4.8.2).
+//! Redelivery of a shared subscription's messages when a member's session ends (MQTT 5.0 §4.8.2).
 
 use hubbub_tests::brokers::{packet, text, Connect, Mqtt};
 use hubbub_tests::cluster::view;
@@ -21,7 +21,7 @@ fn join(hub: &Hub, connect: Connect<'_>, filter: &str) -> Mqtt {
     member
 }
 
-/// Returns the next message, which must have QoS 1. It is not acknowledged.
+/// Returns the next message without acknowledging it, and asserts that it has QoS 1.
 #[track_caller]
 fn receive_unacked(member: &mut Mqtt) -> String {
     let message = member.message();
@@ -29,7 +29,7 @@ fn receive_unacked(member: &mut Mqtt) -> String {
     message.text
 }
 
-/// Waits until so many redeliveries have been tried and are due again later.
+/// Waits until `count` redeliveries have failed an attempt and been rescheduled.
 fn wait_postponed(disk: &Storage, count: usize) {
     let select = "SELECT count(*) FROM job WHERE attempts > 0 AND NOT is_leased";
     wait::until("the jobs are postponed", || (disk.sql(select) == [count.to_string()]).then_some(()));
@@ -71,7 +71,7 @@ fn eligible_messages_are_redelivered_only_to_remote_member() {
     member.socket.send(packet(0x40, &[&rejected.packet_id, &[0x80]]));
     member.assert_no_packets();
     writer.publish("jobs/a", "begun", false);
-    // The member's window has room for only the first.
+    // Only the first of these fits within the member's Receive Maximum.
     for (id, payload) in [(1, "sent with QoS 2"), (2, "waiting")] {
         writer.socket.send(packet(0x34, &[&text("jobs/a"), &[0, id, 0], payload.as_bytes()]));
         writer.expect(0x50);
@@ -139,7 +139,7 @@ fn only_poison_message_is_dropped_after_max_attempts() {
 fn redeliveries_wait_for_missing_server_and_count_toward_quota(disk: &Storage) {
     let (args, dir) = (disk.store_args(), disk.path().to_owned());
     let mut cluster = Cluster::with(2, move |index, hub| {
-        // With SQLite, both use the database of the first.
+        // With SQLite, both servers use the first one's database.
         let hub = if index == 0 { hub.data_dir(&dir) } else { hub };
         hub.args(args.clone())
     });

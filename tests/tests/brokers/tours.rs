@@ -1,5 +1,8 @@
-//! Each library takes the same tour of a hub with two servers, TLS and accounts, and says what it sees. Some of its lines
-//! ask the test to do something, such as to kill a server.
+//! Runs third-party client libraries through a common scenario on a two-server cluster with TLS and
+//! accounts.
+//!
+//! Each client prints one line per step. Some lines prompt the test to act, for example to kill a
+//! server.
 
 use crate::PORTS;
 use async_nats::service::ServiceExt;
@@ -28,7 +31,7 @@ fn start_fixture() -> Fixture {
     cluster.wait_joined();
     let mut admin = cluster.hub(0).operator();
     admin.call("account add root role=admin").ok();
-    // The test itself needs to see the servers.
+    // The harness lists the servers anonymously, which needs at least one permission.
     admin.call("allow everyone lobby read").ok();
     admin.call("deny everyone >").ok();
     let permissions = ["team.>", "_INBOX.>", "%24SRV.>", "service:>"]
@@ -60,7 +63,7 @@ fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) 
         });
         let headers = serde_json::json!({"mqtt-qos": "1"});
         admin.call_json(serde_json::json!({"op": "publish", "channel": "team.missed", "data": line, "headers": headers})).ok();
-        // Only an MQTT publisher's reply waits for the session's queue.
+        // A native publish is acknowledged before the session's copy is stored.
         let has_stored =
             |session: &serde_json::Value| session["expires_at"].is_string() && session["queued"] == 1;
         wait::until("the message to be stored", || {
@@ -137,7 +140,8 @@ fn mosquitto_tools_complete_scenario() {
     );
 }
 
-/// `start` gets the certificate and the port, and returns what reads the library's lines.
+/// `start` launches the client, given the certificate's path and the port, and returns a closure
+/// that reads its next line.
 fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Option<L>) {
     let Fixture { cluster, certificate, .. } = &mut start_fixture();
     let mut service = hubbub_tests::program::hubbub_command();

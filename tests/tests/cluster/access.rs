@@ -1,8 +1,9 @@
-//! What an admin decides on one server holds on all, also on those that were away.
+//! Account and ACL changes apply on every server, including servers that were down at the time.
 
 use hubbub_tests::{wait, Client, Cluster, Encoding};
 
-/// A client of one server with a new token of an account, and the token's id.
+/// Creates a token for `account` and logs in with it on server `index`. Returns the client and the
+/// token's ID.
 fn login_with_new_token(cluster: &Cluster, index: usize, account: &str) -> (Client, String) {
     let created = cluster.hub(0).operator().call(&format!("token create {account}"));
     let field = |key: &str| created.json()[key].as_str().unwrap().to_owned();

@@ -1,10 +1,10 @@
-//! What servers answer each other never costs a message.
+//! Large RPC responses between servers never cause message loss on a link.
 
 use hubbub_tests::{Client, Cluster, Encoding};
 
 #[test]
 fn concurrent_history_requests_do_not_displace_messages() {
-    // An asker is not read until all before it are.
+    // The test reads the requesters one after another, so the later ones stall for a long time.
     let cluster = Cluster::with(2, |_, builder| builder.args(["--stall-timeout", "5m"]));
     cluster.wait_joined();
     let mut writer = cluster.client(1, Encoding::Json);
@@ -14,7 +14,7 @@ fn concurrent_history_requests_do_not_displace_messages() {
     }
     let mut reader = cluster.client(0, Encoding::Json);
     reader.call("subscribe calm").ok();
-    // 480 answers of 280 kB: twice what a link may queue.
+    // 480 responses of 280 kB each are twice a link's queue limit.
     let mut requesters: Vec<Client> = (0..30).map(|_| cluster.client(0, Encoding::Json)).collect();
     for round in 0..2 {
         for requester in &mut requesters {

@@ -1,4 +1,4 @@
-//! What clients ask: lists, people and channels are the same from every server.
+//! Direct messages, lists and history give the same results on every server.
 
 use crate::wait_resolvable;
 use hubbub_shared::limits::MAX_JSON_DEPTH;
@@ -17,7 +17,7 @@ fn direct_message_finds_recipient_on_any_server(encoding: Encoding) {
     let cluster = Cluster::joined(3);
     let mut ann = cluster.named(0, encoding, "ann");
     let mut bob = cluster.named(1, encoding, "bob");
-    // Two people, and one of them is on the same machine as everybody else.
+    // Two different users share the name, because only one of them connects from the local address.
     let Some(carl) = cluster.hub(2).remote_client(encoding, "Carl") else { return };
     let mut carls = [cluster.named(1, encoding, "carl"), carl];
     for name in ["ann@alpha", "bob@beta", "carl@beta", "Carl@gamma"] {
@@ -66,7 +66,7 @@ fn direct_message_reaches_all_connections_of_recipient(encoding: Encoding) {
     first.call("msg ann a note to myself").ok();
     assert!(anns.iter_mut().all(|ann| ann.line() == "<ann> a note to myself"));
     if encoding != Encoding::Text {
-        // A message that is repeated comes once, and is answered as the first time.
+        // A retried message is delivered once and receives the original reply.
         let mut command = json!({"op": "msg", "to": "ann", "data": 1, "once": "a1"});
         for _ in 0..2 {
             let reply = bob.call_json(command.clone());
@@ -110,7 +110,7 @@ fn channel_unknown_to_all_servers_is_error(encoding: Encoding) {
     for command in ["who room", "history room"] {
         assert!(ann.call(command).lines().iter().any(|line| line.contains("bob")), "{command}");
     }
-    // Nothing is newer, but the channel is there.
+    // An empty result is not an error if the channel exists.
     ann.call("history room after=2100-01-01T00:00:00Z").ok();
     assert_eq!(ann.call("history nope after=2100-01-01T00:00:00Z").code(), "no-such-channel");
 }
@@ -130,7 +130,7 @@ fn maximally_nested_payload_appears_in_remote_history() {
     assert_eq!(history.json()["messages"][0]["data"].to_string(), deep);
 }
 
-/// A list without what differs from moment to moment, sorted.
+/// Returns the rows of the list `key`, sorted and without time-dependent fields.
 fn normalized_rows(reply: &Value, key: &str) -> Vec<Value> {
     assert!(reply.get("missing").is_none(), "{reply}");
     let mut rows = reply[key].as_array().unwrap_or_else(|| panic!("no {key} in {reply}")).clone();
@@ -138,7 +138,7 @@ fn normalized_rows(reply: &Value, key: &str) -> Vec<Value> {
         let row = row.as_object_mut().unwrap();
         ["duration_s", "p50_us", "p99_us"].iter().for_each(|key| drop(row.remove(*key)));
     }
-    // Those who have looked for others may not be gone yet.
+    // The harness's own anonymous connections may still be closing.
     rows.retain(|row| !row["name"].as_str().is_some_and(|name| name.starts_with("anon-")));
     rows.sort_by_key(Value::to_string);
     rows
@@ -249,7 +249,7 @@ fn pipelined_commands_get_complete_replies_in_order() {
             "clients p*\nwho ops\nwhois p1\nsubscribe ops\nping\npublish ops hi\nhistory ops 1\nquit\n",
         );
         let lines = socket.read_lines_to_end();
-        // What each answer ends with, and how many rows come before that.
+        // The status line of each reply, and the number of rows that precede it.
         let mut replies: Vec<(&str, usize)> = Vec::new();
         let mut rows = 0;
         for line in &lines {

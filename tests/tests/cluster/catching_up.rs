@@ -1,5 +1,5 @@
-//! `subscribe … since=…` over several servers: a subscriber that moves from one to another while others publish misses
-//! nothing, and gets nothing twice but what may come again.
+//! Replay with `subscribe … since=…` in a cluster: a subscriber that moves between servers misses
+//! no messages.
 
 use hubbub_tests::{Client, Cluster, Encoding};
 use serde_json::{json, Value};
@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-/// Publishes numbers on one server until it is told to stop. Returns how many.
+/// Publishes consecutive numbers on server `index` until `stop` is set, and returns the count.
 fn publish(cluster: &Cluster, index: usize, stop: &AtomicBool) -> u64 {
     let mut client = cluster.client(index, Encoding::Json);
     for n in 1.. {

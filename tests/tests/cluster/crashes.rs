@@ -1,4 +1,4 @@
-//! Servers that are killed, and servers that hang: what the others and the clients make of it.
+//! How peers and clients handle a server that crashes or hangs.
 
 use crate::library::library_client;
 use crate::{report_time, wait_resolvable, SequenceTracker};
@@ -9,8 +9,9 @@ use serde_json::{json, Value};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Waits until each watcher's server knows exactly `count` clients of `server`. Helper connections that are still
-/// closing would be reported as lost too.
+/// Waits until each watcher's server lists exactly `count` clients of `server`.
+///
+/// Otherwise, helper connections that are still closing would also be reported as lost.
 fn wait_client_count(watchers: &mut [Client], server: &str, count: usize) {
     for watcher in watchers {
         wait::until("helper connections to close", || {
@@ -22,7 +23,8 @@ fn wait_client_count(watchers: &mut [Client], server: &str, count: usize) {
     }
 }
 
-/// Waits until a watcher was told of a server's end and of the end of these clients; each once.
+/// Waits for the events that report `server` as down and `clients` as lost, and asserts that each
+/// arrives once.
 fn expect_lost_events(watcher: &mut Client, server: &str, clients: &[&str]) {
     let mut pending: BTreeSet<&str> = clients.iter().copied().collect();
     let mut is_down = false;
@@ -39,7 +41,7 @@ fn expect_lost_events(watcher: &mut Client, server: &str, clients: &[&str]) {
                 assert_eq!(data["server"], server);
                 assert!(pending.remove(name), "told twice, or of a stranger: {data}");
             }
-            "$sys.client.closed" => {} // those who looked whether the servers have met
+            "$sys.client.closed" => {} // the harness's polling connections
             other => panic!("{other}: {data}"),
         }
     }
@@ -94,7 +96,7 @@ fn crash_is_reported_once_and_clients_fail_over() {
         assert!(names.json()["clients"].as_array().unwrap().iter().all(|client| client["server"] != "alpha"));
     }
 
-    // It comes back as another run, on other ports, and later on the same ones.
+    // Restart the server twice: first on new ports, then on the same ports.
     let mut anns: Vec<Client> = Vec::new();
     for round in 0..2 {
         if round == 0 {
@@ -126,7 +128,8 @@ fn crash_is_reported_once_and_clients_fail_over() {
     }
 }
 
-/// Stops the last of three servers for a while, and lets it go on.
+/// Suspends the last of three servers for `duration`. `expect_dead` is whether its peers should
+/// declare it dead.
 fn check_suspended_server(duration: Duration, expect_dead: bool) {
     let cluster = Cluster::with_default_peer_timeout(3);
     let names = ["ann", "bob", "carl"];
@@ -155,7 +158,7 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
     assert!(listed.iter().any(|client| client["name"] == "ann") && listed.iter().any(|client| client["name"] == "bob"));
     let mut n = 0;
     while stopped.elapsed() < duration {
-        // The others go on as if nothing were.
+        // The remaining servers keep delivering.
         let (ann, rest) = clients.split_at_mut(1);
         ann[0].call(&format!("publish room {n}")).ok();
         loop {
@@ -166,12 +169,12 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
             }
         }
         n += 1;
-        std::thread::sleep(Duration::from_millis(20)); // the pace of the publisher
+        std::thread::sleep(Duration::from_millis(20)); // publish interval
     }
     cluster.resume(2);
     report_time("views agree again after", cluster.wait_joined_within(wait::DEFAULT_TIMEOUT));
 
-    // Messages flow from everyone to everyone, and nothing comes twice.
+    // Messages flow between all servers again, without duplicates.
     wait::until("messages to flow again", || {
         let reaches_all = |client: &mut Client| client.call("publish room flows").json()["subscribers"] == 3;
         clients.iter_mut().map(reaches_all).fold(true, |all, reached| all & reached).then_some(())

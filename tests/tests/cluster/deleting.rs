@@ -1,4 +1,4 @@
-//! A deleted channel is gone on all servers, and stays gone.
+//! Channel deletion applies to all servers and is permanent.
 
 use hubbub_tests::{wait, Cluster, Encoding};
 use serde_json::json;
@@ -15,7 +15,7 @@ fn deletion_reaches_suspended_server_and_is_permanent() {
         wait::until("the channels", || (channels(index).as_array().unwrap().len() == 2).then_some(()));
     }
     cluster.client(1, Encoding::Json).call("publish plans hi").ok();
-    // It misses the deletion.
+    // The third server misses the deletion.
     cluster.hub(2).pause();
     bob.call("delete plans").ok();
     cluster.hub(2).process().resume();
@@ -25,7 +25,7 @@ fn deletion_reaches_suspended_server_and_is_permanent() {
             (names == [json!("plans.more")]).then_some(())
         });
     }
-    // Created again, it is a new one, everywhere.
+    // A recreated channel inherits nothing from the deleted one.
     cluster.client(1, Encoding::Json).call("create plans").ok();
     wait::until("the new channel", || (channels(2).as_array().unwrap().len() == 2).then_some(()));
     assert_eq!(cluster.client(2, Encoding::Json).call("topic plans").json()["topic"], "");

@@ -1,4 +1,4 @@
-//! How servers find each other, and whom they keep apart from.
+//! Peer discovery, separation of clusters, and name conflicts.
 
 use crate::{sys_events, report_time};
 use hubbub_tests::cluster::{view, wait_converged, NAMES};
@@ -66,7 +66,7 @@ fn servers_with_different_runtime_directories_join_by_address() {
     let alpha = hub::builder().live_only().name("alpha").start();
     let join = |seed: &hub::Hub| ["--join".to_owned(), seed.peer_addr().to_string()];
     let beta = hub::builder().live_only().name("beta").args(join(&alpha)).start();
-    // It is told of one server, which tells it of the other.
+    // Gamma discovers alpha through beta.
     let gamma = hub::builder().live_only().name("gamma").args(join(&beta)).start();
     report_time("joined by address after", wait_converged(&[&alpha, &beta, &gamma], DEFAULT_TIMEOUT));
 }
@@ -85,7 +85,7 @@ fn differently_named_clusters_stay_separate() {
     let even = [cluster.hub(0), cluster.hub(2)];
     wait_converged(&even, DEFAULT_TIMEOUT);
     wait_converged(&[cluster.hub(1), cluster.hub(3)], DEFAULT_TIMEOUT);
-    // Not even when it is told to.
+    // Even an explicit `--join` does not cross clusters.
     let join = cluster.hub(0).peer_addr().to_string();
     let stray = hub::builder().name("stray").args(["--cluster", "red", "--join", &join]).start();
     let mut subscriber = stray.operator();
@@ -133,7 +133,7 @@ fn younger_server_exits_on_name_conflict() {
     let mut watcher = first.client(Encoding::Json);
     watcher.call("subscribe ops").ok();
     let join = first.peer_addr().to_string();
-    // It may go before it has said that it serves.
+    // The second server may exit before it reports readiness.
     let log = match builder().name("ALPHA").args(["--join", &join]).try_start() {
         Ok(mut second) => format!("{}\n{}", second.wait_exit(), second.log()),
         Err(log) => log,

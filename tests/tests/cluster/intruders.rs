@@ -1,4 +1,4 @@
-//! Whoever reaches the peer port without belonging to the cluster: not answered, not waited for, and no harm.
+//! Unauthenticated traffic on the peer port gets no response and does not affect the cluster.
 
 use crate::{sys_events, report_time};
 use hubbub_tests::cluster::wait_converged;
@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
-/// What the servers may grow by: handshakes that wait, buffers, what the allocator keeps.
+/// The allowed RSS growth in bytes, for pending handshakes, buffers and allocator overhead.
 const MAX_RSS_GROWTH: u64 = 32 << 20;
 
 #[test]
@@ -35,11 +35,11 @@ fn unauthenticated_peer_connections_get_no_response() {
     let mut sockets: Vec<(&str, Socket)> = Vec::new();
     for (label, bytes) in &attacks {
         let mut socket = Socket::connect(cluster.hub(0).peer_addr());
-        // It may be closed before all is said.
+        // The server may close the connection before the write completes.
         let _ = socket.try_send(bytes);
         sockets.push((label, socket));
     }
-    // Far more than may prove themselves at once.
+    // Far more than the limit of concurrent handshakes.
     let idle: Vec<Socket> =
         (0..400).filter_map(|_| Socket::try_connect(cluster.hub(0).peer_addr()).ok()).collect();
     for (label, mut socket) in sockets {
@@ -95,7 +95,7 @@ fn invalid_datagrams_are_ignored() {
         };
         let mut packet = noise(n, length);
         if let Some(version) = packet.first_mut().filter(|_| n % 3 == 0) {
-            *version = 1; // the one that is spoken
+            *version = 1; // the supported protocol version
         }
         let _ = socket.send(&packet);
     }
@@ -116,7 +116,7 @@ fn replayed_datagrams_do_not_revive_dead_server() {
     let mut cluster = Cluster::joined(2);
     let mut watcher = cluster.client(1, Encoding::Json);
     watcher.call("subscribe $sys.server.*").ok();
-    // A server of this cluster looks for others where somebody listens who keeps what it says.
+    // Capture valid datagrams by pointing a server's `--join` at our own socket.
     let tap = UdpSocket::bind("127.0.0.1:0").unwrap();
     tap.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).unwrap();
     let join = tap.local_addr().unwrap().to_string();
@@ -134,7 +134,7 @@ fn replayed_datagrams_do_not_revive_dead_server() {
             tap.send_to(packet, cluster.hub(0).peer_addr()).unwrap();
         }
     }
-    // The first of them may be believed, until nobody is found there.
+    // The first replayed datagram may be accepted until failure detection catches up.
     wait::until("the ghost to be gone", || {
         let servers = cluster.client(1, Encoding::Json).call("servers").json()["servers"].clone();
         servers.as_array().unwrap().iter().all(|server| server["name"] != "ghost" || server["state"] == "down").then_some(())
@@ -143,7 +143,7 @@ fn replayed_datagrams_do_not_revive_dead_server() {
         tap.send_to(packet, cluster.hub(0).peer_addr()).unwrap();
     }
     wait_converged(&[cluster.hub(0), cluster.hub(1)], wait::DEFAULT_TIMEOUT);
-    // Who comes now passes the news of the ghost on, if there is any.
+    // A joining server triggers gossip, which would spread any remaining record of the ghost.
     cluster.push(cluster.builder_for(2).start());
     cluster.wait_joined();
     let events = sys_events(&mut watcher);

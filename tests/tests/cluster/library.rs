@@ -1,4 +1,4 @@
-//! The client library in a test: its streams as channels that can be waited on with a deadline.
+//! Blocking wrappers around the client library, with timeouts.
 
 use futures::executor::{block_on, block_on_stream};
 use futures::Stream;
@@ -7,11 +7,11 @@ use hubbub_tests::wait;
 use std::sync::mpsc::{channel, Receiver};
 use std::time::Instant;
 
-/// A stream whose items come with the moment when they came.
+/// The items of a stream, each with its arrival time.
 pub struct TimedStream<T>(Receiver<(Instant, T)>);
 
 impl<T: Send + 'static> TimedStream<T> {
-    /// Reads a stream from now on, in a thread that ends with it or with the test.
+    /// Spawns a thread that reads `stream` until it ends or the returned value is dropped.
     pub fn spawn(stream: impl Stream<Item = T> + Send + Unpin + 'static) -> TimedStream<T> {
         let (sender, receiver) = channel();
         std::thread::spawn(move || {
@@ -24,24 +24,24 @@ impl<T: Send + 'static> TimedStream<T> {
         TimedStream(receiver)
     }
 
-    /// The next one.
+    /// Waits for the next item, and panics on timeout.
     pub fn next(&self) -> (Instant, T) {
         self.0.recv_timeout(wait::DEFAULT_TIMEOUT).expect("something more was due")
     }
 
-    /// All that have come.
+    /// Returns the items received so far, without blocking.
     pub fn drain(&self) -> Vec<(Instant, T)> {
         self.0.try_iter().collect()
     }
 }
 
-/// A client of the library.
+/// A library client and its connection events.
 pub struct LibraryClient {
     pub client: Client,
     pub events: TimedStream<Event>,
 }
 
-/// Connects by the library to the first of these addresses.
+/// Connects to the first available server in the comma-separated list `addrs`.
 pub fn library_client(addrs: &str, name: &str) -> LibraryClient {
     let client = block_on(Options::from_servers(addrs).name(name).connect()).expect("the hub is there");
     let events = TimedStream::spawn(client.events());
@@ -49,12 +49,11 @@ pub fn library_client(addrs: &str, name: &str) -> LibraryClient {
 }
 
 impl LibraryClient {
-    /// Subscribes.
     pub fn subscribe(&self, pattern: &str) -> TimedStream<Delivery> {
         TimedStream::spawn(block_on(self.client.subscribe([pattern])).expect("the hub takes it"))
     }
 
-    /// Waits until it has a connection again: when, and to which server.
+    /// Waits for a reconnect, and returns its time and the server's name.
     pub fn wait_reconnected(&self) -> (Instant, String) {
         loop {
             if let (at, Event::Reconnected { server, .. }) = self.events.next() {

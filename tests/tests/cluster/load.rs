@@ -1,4 +1,4 @@
-//! Clients are shared out among servers when they come, if they can follow.
+//! New clients that accept redirects are balanced across servers.
 
 use crate::library::library_client;
 use futures::executor::block_on;
@@ -6,7 +6,7 @@ use hubbub_client::Options;
 use hubbub_tests::{wait, Client, Cluster, Encoding};
 use serde_json::{json, Value};
 
-/// What a client that follows is told by the first server.
+/// Sends `hello` to the first server, and returns the client and the full reply.
 fn hello(cluster: &Cluster, encoding: Encoding, follow: bool) -> (Client, Value) {
     let mut client = cluster.client(0, encoding);
     let reply = client.call_json(json!({"op": "hello", "follow": follow, "name": "newcomer"}));
@@ -20,7 +20,7 @@ fn clients_are_redirected_to_less_loaded_server() {
     let existing: Vec<Client> = (0..40).map(|_| cluster.client(0, Encoding::Json)).collect();
     let idle_addr = cluster.hub(1).addr().to_string();
     for encoding in [Encoding::Json, Encoding::Frame] {
-        // As soon as the other one has told how it is.
+        // Redirects begin once the peer has reported its load.
         let (mut redirected, reply) = wait::until("somebody to be sent away", || {
             let (client, reply) = hello(&cluster, encoding, true);
             reply.get("error").is_some().then_some((client, reply))
@@ -32,7 +32,7 @@ fn clients_are_redirected_to_less_loaded_server() {
         assert_eq!(closing["try"], json!([idle_addr]));
         assert!(redirected.next_event().is_none(), "closed after that");
     }
-    // Whoever means this server stays, and so does who says nothing of it.
+    // Clients that decline redirects, or do not opt in, are not redirected.
     let (mut declining, reply) = hello(&cluster, Encoding::Json, false);
     assert_eq!(reply["ok"]["server"], "alpha");
     assert_eq!(declining.call("ping").ok(), "pong");
@@ -42,7 +42,7 @@ fn clients_are_redirected_to_less_loaded_server() {
         let mut text_client = cluster.named(0, Encoding::Text, &format!("person{n}"));
         assert_eq!(text_client.call("ping").ok(), "pong");
     }
-    // The library follows without a word.
+    // The library follows redirects transparently.
     let addr = cluster.hub(0).addr().to_string();
     let lib = library_client(&addr, "lib");
     assert_eq!(lib.client.server_info().server, "beta");
@@ -50,7 +50,7 @@ fn clients_are_redirected_to_less_loaded_server() {
     assert!(lib.events.drain().is_empty(), "nothing happened that anybody would want to know");
     let pinned = block_on(Options::new(&addr).follow_redirects(false).connect()).unwrap();
     assert_eq!(pinned.server_info().server, "alpha");
-    // A crowd that follows is shared out.
+    // Most new clients go to the less loaded server.
     let newcomers: Vec<_> = (0..30).map(|n| library_client(&addr, &format!("more{n}"))).collect();
     let on_alpha = newcomers.iter().filter(|newcomer| newcomer.client.server_info().server == "alpha").count();
     assert!(on_alpha <= 10, "{on_alpha} of 30 are with the 40 others");

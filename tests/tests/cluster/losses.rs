@@ -1,10 +1,10 @@
-//! What subscribers miss, and how they learn of it.
+//! Message loss between servers, and the gap notices that report it.
 
 use hubbub_tests::{port, wait, Client, Cluster, Encoding, Socket};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// Waits for the notice that messages from a server may be missing.
+/// Waits for the notice that messages from `server` may be missing.
 fn expect_gap_notice(client: &mut Client, server: &str, reason: &str) {
     let message = format!("messages from {server} may be missing: {reason}");
     let is_notice = |event: &Value| event["code"] == "gap" && event["message"] == message;
@@ -28,7 +28,8 @@ fn first_messages_of_new_server_reach_all_subscribers() {
             });
             let hub = cluster.builder_for(2).listen(addr).start();
             let subscribers = first_client.join().unwrap();
-            // On a busy machine, linking may take longer than the server waits. Then a notice comes instead.
+            // On a busy machine, linking may outlast the server's startup wait. Subscribers then
+            // get a gap notice instead.
             let is_late = hub.wait_for_log("ready; open").contains("not all other servers answer yet");
             assert!(subscribers == 2 || is_late, "start {n}: {subscribers}");
             for listener in &mut listeners {
@@ -40,7 +41,7 @@ fn first_messages_of_new_server_reach_all_subscribers() {
                 );
             }
         });
-        // The server is killed now, which the others declare.
+        // Dropping the server killed it, which its peers report as a gap.
         listeners.iter_mut().for_each(|listener| expect_gap_notice(listener, "gamma", "it is down"));
     }
 }
@@ -65,12 +66,13 @@ fn starting_with_unreachable_peer_reports_gap() {
 
 #[test]
 fn unconfirmed_subscription_gets_gap_notice() {
-    // A subscription waits a quarter of this, which leaves a busy server time to confirm the second one.
+    // A subscription waits a quarter of the peer timeout, which gives a busy peer time to confirm
+    // the second subscription.
     let cluster = Cluster::with(2, |_, builder| builder.args(["--peer-timeout", "3s"]));
     cluster.wait_joined();
     let mut client = cluster.client(0, Encoding::Json);
     cluster.pause(1);
-    // Longer than the pause between heartbeats, and far from the 5 s after which the link is replaced.
+    // Longer than the heartbeat interval, but well below the 5 s after which the link is replaced.
     std::thread::sleep(Duration::from_millis(1_200));
     let started = Instant::now();
     client.call("subscribe room").ok();
@@ -143,7 +145,7 @@ fn stalled_consumer_reads_gapless_prefix_then_eof() {
     slow.call("subscribe flood").ok();
     let mut publisher = hub.client(Encoding::Json);
     let text = "x".repeat(50_000);
-    // More than the kernel takes, less than the limit of the queue.
+    // More than the kernel buffers hold, but less than the queue limit.
     for _ in 0..120 {
         publisher.call(&format!("publish flood {text}")).ok();
     }

@@ -1,7 +1,7 @@
-//! Several real servers that behave as one hub: how they find each other, what clients see of it, and
-//! what is left of it when servers die, hang, restart, or cannot reach each other.
+//! Clusters of real servers: discovery, cross-server messaging, and behavior under crashes, hangs,
+//! restarts and network partitions.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)]
 
 mod access;
 mod answers;
@@ -27,7 +27,7 @@ use hubbub_tests::{wait, Client, Cluster, Encoding, Event};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// Waits until every server knows a client, given as `name@server`.
+/// Waits until every server can resolve the client `name@server`.
 fn wait_resolvable(cluster: &Cluster, name: &str) {
     for hub in cluster.hubs() {
         let mut client = hub.client(Encoding::Text);
@@ -35,7 +35,7 @@ fn wait_resolvable(cluster: &Cluster, name: &str) {
             client.call(&format!("whois {name}")).lines().last().unwrap().starts_with("ok").then_some(())
         });
         let bare = name.split('@').next().unwrap();
-        // The directory knows it too, by which bare names are found.
+        // Bare names are resolved through the client directory, which is updated separately.
         wait::until(&format!("{bare} to be known"), || {
             let reply = client.call(&format!("whois {bare}"));
             (!reply.lines().last().unwrap().starts_with("error no-such")).then_some(())
@@ -43,7 +43,7 @@ fn wait_resolvable(cluster: &Cluster, name: &str) {
     }
 }
 
-/// The events that a watcher of `$sys` channels was sent so far, as `channel name`.
+/// Returns the `$sys` events that `watcher` has received so far, each formatted as `channel name`.
 fn sys_events(watcher: &mut Client) -> Vec<String> {
     let describe = |event: hubbub_tests::Event| {
         let channel = event.get("channel").as_str().unwrap().to_owned();
@@ -52,16 +52,16 @@ fn sys_events(watcher: &mut Client) -> Vec<String> {
     watcher.drain_events().into_iter().filter(Event::is_message).map(describe).collect()
 }
 
-/// Prints how long something took; `cargo test -- --nocapture` shows it.
+/// Prints a timing, which `cargo test -- --nocapture` shows.
 fn report_time(label: &str, time: Duration) {
     println!("{label}: {time:?}");
 }
 
-/// What a subscriber has heard of each origin's messages of each channel: never the same twice.
+/// Tracks sequence numbers per origin and channel, and panics on duplicate or reordered messages.
 #[derive(Debug, Default)]
 struct SequenceTracker {
     last: HashMap<(String, String), u64>,
-    /// How many are missing between those that came.
+    /// The number of messages skipped between received ones.
     missed: u64,
 }
 

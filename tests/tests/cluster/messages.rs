@@ -1,4 +1,4 @@
-//! Messages between servers: whom they reach, in which order, in which shape.
+//! Routing, ordering and payload fidelity of messages between servers.
 
 use hubbub_tests::cluster::NAMES;
 use hubbub_tests::{wait, Client, Cluster, Encoding, Event};
@@ -68,7 +68,7 @@ fn remote_group_members_share_messages_without_duplicates() {
     assert!(shares.iter().all(|share| *share >= JOBS / 6), "each has its part: {shares:?}");
 }
 
-/// What a subscriber looks at when there are very many.
+/// The fields of a message event that the ordering test needs, borrowed for speed.
 #[derive(Deserialize)]
 struct MessageView<'a> {
     origin: &'a str,
@@ -78,8 +78,8 @@ struct MessageView<'a> {
     data: &'a RawValue,
 }
 
-/// Reads so many messages and checks that each publisher's come in order, and those of each origin
-/// without a hole. The numbers of each origin.
+/// Reads `count` messages, and asserts that they are ordered per publisher and gapless per origin.
+/// Returns the last sequence number of each origin.
 fn read_all(client: &mut Client, count: usize) -> BTreeMap<String, u64> {
     let encoding = client.encoding();
     let socket = client.socket();
@@ -188,7 +188,7 @@ fn headers_reply_json_and_large_payloads_arrive_unchanged() {
         }
         assert!(text.line().starts_with("[odd] ann: "));
     }
-    // What is written as text arrives to the byte.
+    // Payloads sent in the text encoding arrive byte for byte.
     let mut bob = cluster.named(0, Encoding::Text, "bob");
     bob.call("publish odd two  spaces, \\ and \"quotes\"").ok();
     assert_eq!(*json.event().get("data"), json!("two  spaces, \\ and \"quotes\""));
@@ -259,7 +259,8 @@ fn forwarding_stops_after_last_unsubscribe() {
     readers[1].call("unsubscribe bulk.*").ok();
     let publish = &mut || publisher.call(&command).json()["subscribers"].as_u64().unwrap();
     wait::until("the other server to know", || (publish() == 0).then_some(()));
-    // A round trip over the link, so that the messages of the earlier attempts have been counted.
+    // Force a round trip over the link, so that the messages of the earlier attempts have been
+    // counted.
     cluster.client(0, Encoding::Json).call("clients").ok();
     let before = received();
     for _ in 0..20 {

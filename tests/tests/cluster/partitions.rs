@@ -1,4 +1,4 @@
-//! Servers that run and cannot reach each other: in network namespaces, with rules that drop packets.
+//! Network partitions and packet loss, simulated with network namespaces and firewall rules.
 
 use crate::namespaces::Network;
 use crate::{sys_events, report_time, SequenceTracker};
@@ -6,10 +6,9 @@ use hubbub_tests::cluster::{view, wait_converged, NAMES};
 use hubbub_tests::{wait, Client, Encoding, Hub};
 use std::time::{Duration, Instant};
 
-/// How long they are apart.
 const PARTITION_DURATION: Duration = Duration::from_secs(8);
 
-/// A person on each server who listens.
+/// One client per server, each subscribed to `room`.
 struct Participants {
     clients: Vec<Client>,
     trackers: Vec<SequenceTracker>,
@@ -26,7 +25,7 @@ impl Participants {
         Participants { trackers: clients.iter().map(|_| SequenceTracker::default()).collect(), clients }
     }
 
-    /// One says something, and these hear it.
+    /// Publishes `payload` from client `from`, and waits until all `receivers` have received it.
     fn publish(&mut self, from: usize, payload: &str, receivers: &[usize]) {
         self.clients[from].call(&format!("publish room {payload}")).ok();
         for index in receivers {
@@ -40,7 +39,8 @@ impl Participants {
         }
     }
 
-    /// Everyone hears everyone, and everyone is listed once.
+    /// Asserts that every client receives from every other, and that each server lists each client
+    /// once.
     fn assert_connected(&mut self, hubs: &[Hub]) {
         wait::until("messages to reach everyone", || {
             let reaches_all = |client: &mut Client| client.call("publish room test").json()["subscribers"] == 3;
@@ -59,7 +59,8 @@ impl Participants {
     }
 }
 
-/// Takes the last of three servers apart from the others, and lets it come back.
+/// Isolates the last of three servers with `partition`, then heals the network and checks the
+/// recovery.
 fn check_partition(partition: impl Fn(&Network)) {
     let Some(network) = Network::new(3) else { return };
     let hubs = network.start_servers();
@@ -78,12 +79,12 @@ fn check_partition(partition: impl Fn(&Network)) {
         let mut client = hubs[index].client(Encoding::Json);
         wait::until("the others to be given up", || {
             let view = view(&mut client);
-            // The last server may still hear the others, and then only suspects them.
+            // If the last server still receives from its peers, it only suspects them.
             let is_decided = index == 2 || view.not_alive.iter().all(|other| !other.contains("suspect"));
             (view.alive == expected && is_decided).then_some(())
         });
     };
-    // Both sides serve before they know and after.
+    // Both sides keep serving before and after they detect the partition.
     participants.publish(0, "still here", &[0, 1]);
     participants.publish(2, "me too", &[2]);
     wait_alive(0, &NAMES[..2]);
@@ -96,7 +97,7 @@ fn check_partition(partition: impl Fn(&Network)) {
         if started.elapsed() >= PARTITION_DURATION {
             break;
         }
-        std::thread::sleep(Duration::from_millis(100)); // the pace of the talk while they are apart
+        std::thread::sleep(Duration::from_millis(100)); // publish interval
     }
     network.heal(2);
     report_time("views agree again after", wait_converged(&all, wait::DEFAULT_TIMEOUT));
@@ -105,7 +106,7 @@ fn check_partition(partition: impl Fn(&Network)) {
     for events in &events[..2] {
         assert_eq!(*events, ["$sys.server.down gamma", "$sys.server.joined gamma"]);
     }
-    // Who still hears the others does not give them up, though it may ask for them in vain.
+    // The isolated server declares its peers dead only if it no longer receives from them.
     let count = |prefix: &str| events[2].iter().filter(|event| event.starts_with(prefix)).count();
     let (down, joined) = (count("$sys.server.down"), count("$sys.server.joined"));
     assert!(down == joined && down <= 2, "{:?}", events[2]);
@@ -159,7 +160,7 @@ fn twenty_percent_packet_loss_causes_no_false_failures() {
             client.call("publish room something").ok();
             published += 1;
         }
-        std::thread::sleep(Duration::from_millis(50)); // the pace of the talk
+        std::thread::sleep(Duration::from_millis(50)); // publish interval
     }
     for index in 0..3 {
         network.heal(index);

@@ -1,4 +1,4 @@
-//! Publishers that go on while their servers restart: everything arrives once, and in order.
+//! Publishes that are retried across server restarts arrive exactly once and in order.
 
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{wait, Cluster, Encoding, Program};
@@ -25,7 +25,7 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
                     break;
                 }
                 written.store(number, Ordering::Release);
-                // Slow enough that the links are never behind; some lines are always under way.
+                // Slow enough for the links to keep up, but some lines are always in flight.
                 if number % 10 == 0 {
                     std::thread::sleep(Duration::from_millis(1));
                 }
@@ -76,7 +76,8 @@ fn retry_on_another_server_is_deduplicated() {
     };
     let mut first = cluster.client(0, Encoding::Json);
     let receipts: Vec<Value> = (1..=3).map(|n| first.call_json(publish(n, false)).json().clone()).collect();
-    // It has no subscribers, so it has heard nothing of them, and asks.
+    // The second server has no subscribers, so it has not received these keys and must query its
+    // peers.
     let mut second = cluster.client(1, Encoding::Json);
     for n in [2, 3, 4, 1] {
         let reply = second.call_json(publish(n, true));
@@ -90,7 +91,7 @@ fn retry_on_another_server_is_deduplicated() {
     for n in 1..=4 {
         assert_eq!(reader.message().get("data"), n);
     }
-    // Even if nobody asks, a server never gives its subscribers the same message twice.
+    // Even without the `repeat` flag, the subscriber's server drops the duplicate.
     second.call_json(publish(5, false)).ok();
     first.call_json(publish(5, false)).ok();
     first.call_json(publish(6, false)).ok();

@@ -1,4 +1,4 @@
-//! Requests and services across servers: who is asked, and what becomes of a request whose provider goes.
+//! Service requests across servers: provider selection, failover and timeouts.
 
 use hubbub_tests::{in_every_encoding, wait, Client, Cluster, Encoding, Event};
 use serde_json::json;
@@ -9,13 +9,14 @@ in_every_encoding!(
     request_fails_over_when_provider_disconnects,
 );
 
-/// The id of a request, from the line that the provider gets: `request ID normalize bob: text`.
+/// Extracts the ID from a request event of the form `request ID normalize bob: text`.
 fn request_id(event: &Event, service: &str) -> String {
     let words: Vec<&str> = event.line.split(' ').collect();
     assert!(words[0] == "request" && words[2] == service, "{event:?}");
     words[1].to_owned()
 }
 
+/// Responds to the next request with `text`, and returns the request's event line.
 fn respond(provider: &mut Client, service: &str, text: &str) -> String {
     let event = provider.event();
     let id = request_id(&event, service);
@@ -26,7 +27,7 @@ fn respond(provider: &mut Client, service: &str, text: &str) -> String {
 fn request_is_served_by_remote_provider(encoding: Encoding) {
     let cluster = Cluster::joined(2);
     let mut provider = cluster.client(0, encoding);
-    // As soon as it is told that it serves, it is known everywhere.
+    // The reply confirms that all servers have registered the service.
     provider.call("serve shout makes it loud").ok();
     for caller_encoding in Encoding::ALL {
         let mut client = cluster.named(1, caller_encoding, &format!("asker-{}", caller_encoding.as_str()));

@@ -1,4 +1,4 @@
-//! Servers that are ended in good order, one after the other, while clients publish and listen.
+//! Graceful shutdown and rolling restarts while clients publish and subscribe.
 
 use crate::library::{library_client, TimedStream, LibraryClient};
 use crate::report_time;
@@ -30,7 +30,7 @@ fn draining_server_redirects_clients_to_peers() {
     let mut expected: Vec<&str> = others.iter().map(String::as_str).collect();
     suggested.sort_unstable();
     expected.sort_unstable();
-    // Although they have just met, and need not have told yet how they are.
+    // Both peers are suggested, even if they have not reported their load yet.
     assert_eq!(suggested, expected, "{closing}");
     let notice = text.line();
     assert!(others.iter().any(|addr| notice.contains(addr)), "a person is told as well: {notice}");
@@ -58,7 +58,8 @@ fn consecutive_shutdowns_redirect_to_remaining_server() {
 
 #[test]
 fn commands_awaiting_unresponsive_peer_complete_before_drain_ends() {
-    // The peer timeout must be shorter than the drain, which refuses the commands that still wait at its end.
+    // The peer timeout must be shorter than the drain, which rejects any commands still pending
+    // when it ends.
     let mut cluster = Cluster::with_default_peer_timeout(2);
     cluster.client(0, Encoding::Json).call("create room").ok();
     cluster.pause(1);
@@ -78,17 +79,17 @@ fn commands_awaiting_unresponsive_peer_complete_before_drain_ends() {
     }
 }
 
-/// What one publisher was told: origin and number of each message, and when.
+/// The time of each acknowledgement, by the message's origin and sequence number.
 type Acked = HashMap<(String, u64), Instant>;
 
-/// Publishes until told to stop; each message waits for its acknowledgement.
+/// Publishes one message at a time until `stop` is set.
 fn publish(client: &Client, stop: &AtomicBool, count: &AtomicUsize) -> Acked {
     let mut acked = Acked::new();
     for n in 0_u64.. {
         if stop.load(Ordering::Acquire) {
             break;
         }
-        // What became of one that failed is not known; the next one will tell.
+        // A failed publish has an unknown outcome, so only acknowledged ones are recorded.
         if let Ok(published) = block_on(client.publish("flow", n)) {
             let previous = acked.insert((published.origin.clone(), published.seq), Instant::now());
             assert!(previous.is_none(), "acknowledged twice: {published:?}");
@@ -98,20 +99,22 @@ fn publish(client: &Client, stop: &AtomicBool, count: &AtomicUsize) -> Acked {
     acked
 }
 
-/// What one subscriber was told.
+/// The deliveries that one subscriber received.
 #[derive(Default)]
 struct Received {
     messages: BTreeMap<(String, u64), Instant>,
-    /// By origin.
+    /// The number of messages reported as missed, by origin.
     gaps: BTreeMap<String, u64>,
-    /// From losing a connection to having one again.
+    /// The start and end of each period without a connection.
     outages: Vec<(Instant, Instant)>,
 }
 
 impl Received {
-    /// Returns whether the connection was lost between the neighbours of a missing message, near its acknowledgement.
+    /// Returns `true` if an outage falls between the neighbors of a missing message and close to
+    /// its acknowledgement.
     fn was_disconnected(&self, origin: &str, seq: u64, acked: Instant) -> bool {
-        // The first and last messages of an origin have only one neighbour, so order alone would excuse too much.
+        // The first and last messages of an origin have only one neighbor, so order alone would be
+        // too lenient.
         const MARGIN: Duration = Duration::from_secs(3);
         let key = |seq| (origin.to_owned(), seq);
         let previous = self.messages.range(key(0)..key(seq)).next_back();
@@ -125,8 +128,10 @@ impl Received {
     }
 }
 
-/// Reads until the `end` message of each publisher, and until the subscriber is connected. A replay may contain those messages,
-/// and precedes [`Delivery::Reconnected`].
+/// Reads until every publisher's `end` message has arrived and the subscriber is connected.
+///
+/// Both conditions are needed because a replay may contain those messages and precedes
+/// [`Delivery::Reconnected`].
 fn receive(deliveries: &TimedStream<Delivery>, mut publishers: usize) -> Received {
     let mut received = Received::default();
     let mut lost = None;
@@ -175,7 +180,7 @@ fn rolling_restart_causes_no_unreported_loss() {
         stop.store(true, Ordering::Release);
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
-    // The last words: whoever has heard them has heard what came before.
+    // Each `end` message marks the end of its publisher's stream.
     for publisher in &publishers {
         wait::until("everyone to be subscribed", || {
             let receipt = block_on(publisher.client.publish("flow", "check"));

@@ -1,4 +1,4 @@
-//! Schedules and whole histories of several servers.
+//! Scheduled messages and history export in a cluster.
 
 use hubbub_tests::{hubbub, Cluster, Encoding};
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! The cluster's secret: who has it belongs to the hub, and nobody else.
+//! Peer authentication with the cluster secret, and secret rotation.
 
 use crate::sys_events;
 use hubbub_tests::cluster::wait_converged;
@@ -34,7 +34,7 @@ fn only_servers_with_correct_secret_join() {
     wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
     let wrong_secret = with_secret(builder("stranger"), &wrong).start();
     let no_secret = builder("naked").args(["--store", "memory"]).start();
-    // Those who are outside are told why they may be; those who are inside who knocked.
+    // Both the rejected servers and the server that rejected them log a warning.
     for hub in [&wrong_secret, &no_secret, &alpha] {
         let is_warning = |line: &str| line.contains("\"level\":\"warn\"") && line.contains("secret");
         let log = wait::until("a warning about the secret", || {

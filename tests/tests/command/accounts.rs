@@ -1,4 +1,4 @@
-//! `hubbub login` and the commands of admins, as a new team uses them: with standard input, and in a real terminal.
+//! `hubbub login` and the admin subcommands, with piped input and in a real terminal.
 
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{hub, Encoding, Finished, Hub, Program, Terminal};
@@ -6,7 +6,7 @@ use std::path::Path;
 
 const PASSWORD: &str = "horse battery staple";
 
-/// Runs `hubbub` for somebody with this home folder, who types these lines.
+/// Runs `hubbub` with `home` as the home directory and `input` on standard input.
 fn run_as_user(home: &Path, hub: &Hub, args: &[&str], input: &str) -> Finished {
     let mut command = hubbub_command();
     command.env("HOME", home).env("XDG_CONFIG_HOME", home.join("config"));
@@ -16,13 +16,14 @@ fn run_as_user(home: &Path, hub: &Hub, args: &[&str], input: &str) -> Finished {
     program.finish()
 }
 
-/// Runs `hubbub` as whoever runs the server.
+/// Runs `hubbub` as the operator, with access to the server's runtime directory.
 fn run_as_operator(hub: &Hub, args: &[&str], input: &str) -> Finished {
     let run_dir = hub.run_dir().to_str().unwrap();
     run_as_user(hub.dir(), hub, &[args, &["--run-dir", run_dir]].concat(), input)
 }
 
-/// A hub for Ann, who is an admin, and Bob, who may do everything with `team.>`. It is closed to strangers.
+/// Starts a hub that denies anonymous access, with the admin `ann` and the user `bob`, who can read
+/// and write `team.>`.
 fn team_hub() -> Hub {
     let hub = hub::builder().start();
     run_as_operator(&hub, &["account", "add", "ann", "--admin"], PASSWORD).ok();
@@ -49,7 +50,7 @@ fn saved_login_is_used_until_logout() {
     let file = home.path().join("config/hubbub/logins.json");
     let saved = std::fs::read_to_string(&file).unwrap();
     assert!(saved.contains("tk_") && !saved.contains(PASSWORD), "{saved}");
-    // Logging in again keeps the login, and with it the tokens that it has created.
+    // Logging in again reuses the saved login, so the tokens that it created stay valid.
     let script_token = ann(&["token", "create", "ann", "--label", "cron"], "").ok().trim().to_owned();
     ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
     ann(&["--token", &script_token, "pub", "team.x", "hi"], "").ok();
@@ -82,7 +83,7 @@ fn script_token_is_limited_to_account_permissions() {
     ci(&["pub", "builds.shop", "ok"]).ok();
     assert!(ci(&["pub", "team.x", "hi"]).failed(1).contains("hubbub access shows what you may do"));
     ci(&["history", "builds.shop"]).failed(1);
-    // Else a revoked token would have left another one behind.
+    // Otherwise a token could be used to create a successor before it is revoked.
     assert!(ci(&["token", "create", "ci"]).failed(1).contains("admin"));
     let check = |args: [&str; 3]| run_as_operator(&hub, &[&["access", "--check"], &args[..]].concat(), "");
     assert_eq!(check(["ci", "publish", "builds.x"]).ok(), "yes: ci has write on builds.>\n");
@@ -101,7 +102,7 @@ fn offline_message_is_not_consumed_by_one_shot_commands() {
     run_as_user(ann.path(), &hub, &["login"], &format!("ann\n{PASSWORD}\n")).ok();
     let output = run_as_user(ann.path(), &hub, &["msg", "bob", "call me"], "");
     assert_eq!(output.ok(), "bob is away and will get it later\n");
-    // Nobody reads the output of these.
+    // These commands do not display direct messages, so they must not consume them.
     run_as_user(home.path(), &hub, &["channels"], "").ok();
     run_as_user(home.path(), &hub, &["pub", "team.x", "hi"], "").ok();
     let mut bob = hub.client(Encoding::Text);
@@ -143,7 +144,7 @@ fn account_errors_are_reported_before_password_prompt() {
     hub.client(Encoding::Text).call("login ann the best password").ok();
 }
 
-/// Everything that a terminal and the files of its home folder have shown or kept.
+/// Returns the terminal's entire output and the contents of all files in its home directory.
 fn output_and_files(terminal: &Terminal) -> String {
     fn read(dir: &Path) -> String {
         let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
@@ -212,7 +213,7 @@ fn tui_handles_login_and_revoked_access() {
     hub.operator().call("deny bob team.x").ok();
     terminal.wait_for_text("team.x is closed to you now");
     terminal.wait_until_absent("2 team.x");
-    // What is over is told after the screen is gone.
+    // The reason for the disconnect is printed after the full-screen UI has closed.
     hub.operator().call("account delete bob").ok();
     assert_eq!(terminal.exit_code(), 3);
     terminal.wait_for_text("the connection ended: not-allowed: ");
@@ -272,7 +273,7 @@ fn https_login_sets_default_server_until_logout() {
 
     let whois = ann(&["whois"]).finish();
     assert!(whois.ok().contains("account:      ann") && whois.stdout.contains("websocket"), "{whois:?}");
-    // Longer than the buffers for reading and writing.
+    // The message is longer than the read and write buffers.
     let long = "é".repeat(30_000);
     ann(&["pub", "ops", &long, "--count", "5"]).finish().ok();
     assert_eq!(ann(&["history", "ops", "--json"]).finish().ok().matches(&long).count(), 5);

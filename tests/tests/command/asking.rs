@@ -1,9 +1,10 @@
-//! The subcommands that ask for one thing or a list, in words and as JSON.
+//! Query subcommands and their text and JSON output.
 
 use hubbub_tests::{hubbub, Client, Encoding, Hub};
 use serde_json::{json, Value};
 
-/// A hub with bob, who listens to ops and serves upper, and some messages.
+/// Starts a hub with three messages in `ops` and the client `bob`, which subscribes to `ops` and
+/// provides `upper`.
 fn populated_hub() -> (Hub, Client) {
     let hub = Hub::with(["--name", "alpha"]);
     let mut bob = hub.named(Encoding::Json, "bob");
@@ -18,7 +19,7 @@ fn populated_hub() -> (Hub, Client) {
     (hub, bob)
 }
 
-/// `hubbub --json …`: the one object that it prints, which is what the hub replies.
+/// Runs `hubbub … --json` and returns the single value it prints.
 fn run_json(hub: &Hub, args: &[&str]) -> Value {
     let mut values = hubbub(hub, [args, &["--json"]].concat()).json();
     assert_eq!(values.len(), 1, "{args:?}");
@@ -128,7 +129,7 @@ fn builtin_services_accept_plain_arguments() {
     assert_eq!(request(&["palindrome", "was it a cat i saw"]), "true");
     assert_eq!(request(&["normalize", "DR. MÜLLER,  anna"]), "Anna Müller");
     assert!(request(&["points"]).starts_with("{\"bytes\":\""));
-    // Longer than any number that a JSON library keeps.
+    // The result is too large for any JSON library's number type.
     for args in [&["fibonacci", "121212"][..], &["fibonacci", "121212", "--json"]] {
         assert_eq!(request(args).len(), 25_332, "{args:?}");
     }

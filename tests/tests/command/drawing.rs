@@ -1,20 +1,20 @@
-//! How far a run is, drawn over again in a terminal that is narrow, and made narrower.
+//! Redrawing of progress bars in narrow terminals and after a resize.
 
 use hubbub_tests::terminal::Builder;
 use hubbub_tests::{binaries, hub, wait, Terminal};
 use std::path::Path;
 
-/// `hubbub` with these words, in a terminal with so many columns.
+/// Runs `hubbub` with `args` in a terminal that is `columns` wide.
 fn start_narrow(columns: u16, args: &[&str]) -> Terminal {
     Builder::default().args(args.iter().copied()).size(20, columns).start()
 }
 
-/// The rows that are drawn.
+/// Returns the number of progress bars on the screen.
 fn count_bars(screen: &vt100::Screen) -> usize {
     screen.contents().lines().filter(|line| line.contains("[#") || line.contains("[.")).count()
 }
 
-/// So many times something new is drawn, and never are there more rows than these.
+/// Waits for `times` redraws and asserts that none shows more than `max_bars` progress bars.
 fn expect_redraws(terminal: &Terminal, times: u32, max_bars: usize) {
     let mut before = terminal.bytes_written();
     for _ in 0..times {
@@ -55,11 +55,13 @@ fn multiple_progress_bars_leave_no_stale_rows() {
     let dir = tempfile::tempdir().unwrap();
     let hubbubd = binaries::hubbubd();
     let path_args = ["--dir", path_str(dir.path()), "--hubbubd", path_str(&hubbubd)];
-    // Long enough that no client is done before the key is pressed, however slow the machine is.
+    // The runtime is long enough that no client finishes before the key press, even on a slow
+    // machine.
     let terminal = start_narrow(25, &[&["legacy", "fleet", "demo", "--runtime", "60"], &path_args[..]].concat());
     terminal.wait_for("three rows", |screen| (count_bars(screen) == 3).then_some(()));
     expect_redraws(&terminal, 10, 3);
-    // Ctrl-C makes the system drop output that is not read yet, so it must not come in the middle of a drawing.
+    // Ctrl-C makes the kernel discard unread output, so it must not arrive in the middle of a
+    // redraw.
     terminal.wait_for("the cursor before the rows", |screen| {
         let below = screen.rows(0, 25).skip(screen.cursor_position().0.into());
         (below.filter(|row| row.contains("[#") || row.contains("[.")).count() == 3).then_some(())

@@ -1,4 +1,4 @@
-//! `hubbub legacy blob`: the client side of the blob protocol, and the life of the server that is started for it.
+//! `hubbub legacy blob`: the client for the blob protocol, and starting and stopping its server.
 
 use hubbub_tests::process::Process;
 use hubbub_tests::program::hubbub_command;
@@ -89,12 +89,12 @@ fn concurrent_clients_all_receive_correct_responses() {
     assert!(blob(&hub, "busy --clients 3").ok().contains("the old server optimised"));
 }
 
-/// `hubbub legacy blob` with folders of its own.
+/// Runs `hubbub legacy blob` with runtime and data directories below `dir`.
 fn blob_in(dir: &Path, args: &[&str]) -> Finished {
     blob_in_with_env(dir, args, &[])
 }
 
-/// The same with variables of the environment.
+/// Like [`blob_in`], with additional environment variables.
 fn blob_in_with_env(dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Finished {
     let mut command = hubbub_command();
     command
@@ -108,7 +108,7 @@ fn blob_in_with_env(dir: &Path, args: &[&str], env: &[(&str, &str)]) -> Finished
     Program::start(command).finish()
 }
 
-/// A server that this test started; it ends with it.
+/// A background server that is terminated on drop.
 struct ServerGuard(Process);
 
 impl ServerGuard {
@@ -137,7 +137,7 @@ fn server_start_status_and_shutdown() {
     let started = blob_in(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"]);
     let server = ServerGuard::from_output(&started);
     let (pid, addr) = (server.0 .0, started.json()[0]["address"].as_str().unwrap().to_owned());
-    // A session of its own: the sixth field of stat.
+    // The server leads its own session. The session ID is the sixth field of `stat`.
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let session = stat.rsplit_once(')').unwrap().1.split_whitespace().nth(3).unwrap().to_owned();
     assert_eq!(session, pid.to_string());
@@ -175,7 +175,7 @@ fn server_start_status_and_shutdown() {
     let server = ServerGuard::from_output(&blob_in(dir.path(), &args));
     server.0.signal(Signal::KILL);
     wait::until("its process to be gone", || (!server.0.is_alive()).then_some(()));
-    // What a crash left counts as nothing, as soon as the last of its threads has let go of the lock.
+    // Files left by a crash are ignored once the last thread has exited and released the lock.
     wait::until("its server not to run", || (blob_in(dir.path(), &["status"]).code == Some(1)).then_some(()));
     assert!(dir.path().join("data/hubbubd.log.old").exists());
 }
@@ -187,7 +187,7 @@ fn server_ignores_inherited_hubbub_variables() {
     let env = [("HUBBUB_UNTIL_STDIN_ENDS", "true"), ("HUBBUB_DOORS", "all"), ("HUBBUB_JOIN", "127.0.0.1:1")];
     let started = blob_in_with_env(dir.path(), &["start", "--at", "127.0.0.1:0", "--json"], &env);
     let server = ServerGuard::from_output(&started);
-    // It serves, and does so still when it has long read its empty input.
+    // The server keeps serving long after it would have reached the end of its standard input.
     let addr = started.json()[0]["address"].as_str().unwrap().to_owned();
     for _ in 0..20 {
         blob_in(dir.path(), &["factor", "75", "--at", &addr]).ok();
@@ -218,7 +218,7 @@ fn server_resolves_address_and_inherits_no_descriptors() {
     assert!(server.0.is_alive());
     let addr: std::net::SocketAddr = finished.json()[0]["address"].as_str().unwrap().parse().unwrap();
     assert!(addr.ip().is_loopback() && addr.port() > 0);
-    // A port alone is one of this machine.
+    // A bare port refers to the local machine.
     let mut command = hubbub_command();
     command.args(["legacy", "blob", "factor", "75", "--at", &addr.port().to_string()]);
     assert_eq!(Program::start(command).finish().ok(), "[3, 5, 5]\n");

@@ -1,4 +1,4 @@
-//! `hubbub legacy points`: the client side of the points protocol, and its measurement.
+//! `hubbub legacy points`: the client and load test for the points protocol.
 
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{hub, Finished, Hub, Program};
@@ -40,7 +40,8 @@ fn serves_500_concurrent_clients() {
     let args = ["--clients", "500", "--at-once", "500", "--json", "--svg", svg.to_str().unwrap()];
     let report = points(&hub, &args).json().remove(0);
     assert_eq!((&report["door"]["served"], &report["door"]["most_at_once"]), (&500.into(), &500.into()));
-    // Of the other the kernel may lose some, by SYN cookies; all are accounted for.
+    // The kernel may drop some connections to the blocking server (SYN cookies), but each is
+    // counted as served or failed.
     let count = |value: &serde_json::Value| value.as_u64().unwrap();
     let failed = report["blocking"]["failed"].as_object().unwrap().values().map(count).sum::<u64>();
     assert_eq!(count(&report["blocking"]["served"]) + failed, 500, "{report}");

@@ -1,4 +1,4 @@
-//! `hubbub sub`: what it prints, when it ends, groups, and commands for each message.
+//! `hubbub sub`: output formats, exit conditions, groups and `--exec`.
 
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::{json, Value};
@@ -68,7 +68,6 @@ fn group_members_share_messages() {
         assert_eq!(bob.call(&format!("publish jobs {n}")).json()["subscribers"], 1);
     }
     bob.call("subscribe jobs").ok();
-    // A last message to each tells that everything before it was printed.
     let who = bob.call("who jobs");
     assert_eq!(who.json()["clients"].as_array().unwrap().len(), 3);
     let mut received: Vec<u32> = Vec::new();
@@ -76,7 +75,7 @@ fn group_members_share_messages() {
         received.push(member.expect_line().parse().unwrap());
     }
     while received.len() < 20 {
-        // Round robin or random: whoever has more is asked until all are there.
+        // The distribution is unspecified, so poll every member until all messages have arrived.
         for member in &mut members {
             while let Some(line) = member.try_line() {
                 received.push(line.parse().unwrap());

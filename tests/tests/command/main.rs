@@ -1,7 +1,7 @@
-//! The command `hubbub`, run as people and scripts run it: every subcommand, its output in words
-//! and in JSON, its exit codes, and the terminal.
+//! End-to-end tests of the `hubbub` command: its subcommands, text and JSON output, exit codes and
+//! line mode.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)]
 
 mod accounts;
 mod asking;

@@ -1,4 +1,4 @@
-//! `hubbub bench`: that it counts what there is to count, not how fast it is.
+//! The counts that `hubbub bench` reports. Its timings are not checked.
 
 use hubbub_tests::{hubbub, Encoding, Hub, Program};
 use serde_json::Value;

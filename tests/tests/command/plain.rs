@@ -1,11 +1,11 @@
-//! `hubbub --plain` in a terminal: line by line, in a real pseudo-terminal.
+//! The line mode (`hubbub --plain`) in a real pseudo-terminal.
 
 use hubbub_tests::terminal::Builder;
 use hubbub_tests::{hub, wait, Encoding, Hub, Program, Terminal};
 use serde_json::json;
 use std::path::Path;
 
-/// A terminal with `hubbub --plain` in it.
+/// Starts `hubbub --plain` in a terminal.
 fn plain(hub: &Hub, args: &[&str]) -> Terminal {
     builder(hub, args).start()
 }
@@ -132,7 +132,7 @@ fn terminal_is_restored_on_exit() {
         assert_eq!(terminal.exit_code(), 0);
         terminal.assert_restored();
     }
-    // And when the process is told to end.
+    // `SIGTERM` restores the terminal too.
     let terminal = plain(&hub, &[]);
     terminal.wait_for_text("/help");
     terminal.process().signal(rustix::process::Signal::TERM);
@@ -165,7 +165,7 @@ fn input_history_persists_without_secrets() {
     restarted.wait_for_text("/topic ops a memorable line");
 }
 
-/// All files below a folder.
+/// Returns all files below `dir`, recursively.
 fn walk(dir: &Path) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { walk(&path) } else { vec![path] }).collect()

@@ -121,7 +121,7 @@ fn lines_arrive_as_they_are_written() {
     let mut stdin = program.stdin();
     for n in 0..5 {
         writeln!(stdin, "{n}").unwrap();
-        // The next line is written only after this one has arrived.
+        // The next line is written only after this one has been delivered.
         assert_eq!(reader.event().get("data"), &json!(n.to_string()));
     }
     drop(stdin);
@@ -170,7 +170,8 @@ fn template_placeholders_are_expanded() {
         let text = reader.event().get("data").as_str().unwrap().to_owned();
         assert!(text.starts_with(&format!("beat {n} ")) && text.len() == 11, "{text}");
     }
-    // Without the flag a text is published as it is; old scripts may say so.
+    // Without `--template`, the text is published verbatim. `--no-templates` is accepted for
+    // compatibility.
     for extra_args in [&[][..], &["--no-templates"]] {
         hubbub(&hub, [&["pub", "ops", "beat {{Count}}"], extra_args].concat()).ok();
         assert_eq!(reader.event().get("data"), "beat {{Count}}");

@@ -1,4 +1,4 @@
-//! What becomes of `hubbub` when its hub goes, and comes back.
+//! The behavior of `hubbub` when its connection is lost and restored.
 
 use hubbub_tests::{hub, hubbub, Encoding, Program};
 
@@ -35,7 +35,7 @@ fn dead_connection_does_not_block_its_name() {
     let hub = hub::builder().start();
     let mut old = Program::hubbub(&hub, ["--name", "backup", "sub", "ops"]);
     old.wait_for_stderr("subscribed");
-    // To the hub, this is a line that has broken without a word.
+    // To the hub, a paused process looks like a connection that failed silently.
     old.process().pause();
     let mut new = Program::hubbub(&hub, ["--name", "backup", "sub", "ops"]);
     new.wait_for_stderr("subscribed");

@@ -1,4 +1,4 @@
-//! `hubbub sub` misses nothing: what was before it, between its runs, and while hubs die under it.
+//! `hubbub sub` misses no messages with `--since`, with `--resume` or across server failures.
 
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{hub, wait, Cluster, Encoding, Hub, Program};
@@ -6,7 +6,8 @@ use std::collections::HashMap;
 use std::io::Write;
 use std::path::Path;
 
-/// `hubbub sub ops --raw …`, with a state folder of its own.
+/// Starts `hubbub sub ops --raw …` with `state` as its state directory, and waits until it has
+/// subscribed.
 fn sub(servers: &str, state: &Path, args: &[&str]) -> Program {
     let mut command = hubbub_command();
     command.env("XDG_STATE_HOME", state).args(["--server", servers, "sub", "ops"]).args(args);
@@ -25,7 +26,7 @@ fn publish(hub: &Hub, numbers: std::ops::RangeInclusive<u32>) {
     }
 }
 
-/// The next lines must be these numbers.
+/// Asserts that the next lines of output are `numbers`.
 #[track_caller]
 fn expect_numbers(program: &mut Program, numbers: std::ops::RangeInclusive<u32>) {
     for n in numbers {
@@ -67,7 +68,7 @@ fn resume_continues_after_client_and_server_crashes() {
     wait::until("the place to be saved", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text.contains(",6]")).then_some(())
     });
-    // Dropping it kills it.
+    // Dropping the program kills it.
     drop(first);
     publish(&hub, 7..=9);
     wait::until("the last message on disk", || {
@@ -83,7 +84,7 @@ fn resume_continues_after_client_and_server_crashes() {
     expect_numbers(&mut second, 7..=10);
     second.finish().ok();
     publish(&hub, 11..=12);
-    // A message counts when its command has ended.
+    // The cursor passes a message only after its command has exited.
     let command = "read n; test $n = 12 && kill -9 $PPID; echo did $n";
     let mut third = sub(&addr, state.path(), &["--resume", "mailer", "--exec", command]);
     assert_eq!(third.expect_line(), "did 11");
@@ -104,7 +105,7 @@ fn subscriber_misses_nothing_across_server_crashes() {
         expect_numbers(&mut subscriber, 100 * round + 1..=100 * round + 50);
         let (addr, _) = hub.kill();
         hub = start(&addr.to_string());
-        // It comes back somewhere in between.
+        // The subscriber reconnects at some point during these publishes.
         publish(&hub, 100 * round + 51..=100 * round + 100);
         expect_numbers(&mut subscriber, 100 * round + 51..=100 * round + 100);
     }
@@ -116,7 +117,7 @@ fn failover_under_load_delivers_each_message_once() {
     let mut cluster = Cluster::with(3, move |_, builder| builder.args(args));
     cluster.wait_joined();
     let state = tempfile::tempdir().unwrap();
-    // It may go to the first two. The publishers stay at the third.
+    // The subscriber uses the first two servers, and the publishers use the third.
     let servers = format!("{},{}", cluster.hub(0).addr(), cluster.hub(1).addr());
     let mut subscriber = sub(&servers, state.path(), &["--resume", "mover"]);
     let mut publishers = ["a", "b"].map(|name| {
@@ -124,7 +125,8 @@ fn failover_under_load_delivers_each_message_once() {
         (name, publisher.stdin(), publisher)
     });
     let (mut written, mut read) = (0, HashMap::from([("a".to_owned(), 0), ("b".to_owned(), 0)]));
-    // Each time, it leaves the server that is killed for the other one, which was killed before.
+    // Each round kills the subscriber's server, so that it fails over to the one that was killed in
+    // the previous round.
     for server in [0, 1, 0, 1] {
         for n in written..written + 2_000 {
             publishers.iter_mut().for_each(|(name, stdin, _)| writeln!(stdin, "{name} {n}").unwrap());

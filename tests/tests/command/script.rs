@@ -1,4 +1,4 @@
-//! `hubbub` without a subcommand and without a terminal: the terminal's commands from a script.
+//! Interactive commands piped into `hubbub` from a script.
 
 use hubbub_tests::{Encoding, Hub, Program};
 

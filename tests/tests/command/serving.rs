@@ -1,4 +1,4 @@
-//! `hubbub serve`: a shell command becomes a service.
+//! `hubbub serve`, which exposes a shell command as a service.
 
 use hubbub_tests::{hubbub, Encoding, Hub, Program};
 use rustix::process::Signal;
@@ -37,7 +37,7 @@ fn failed_command_returns_error_to_caller() {
 #[test]
 fn requests_run_in_parallel() {
     let hub = Hub::start();
-    // Each waits until the other has started: one after the other they would wait for ever.
+    // Each command waits for the other to start, so running them sequentially would deadlock.
     let dir = tempfile::tempdir().unwrap();
     let script = format!(
         "cd '{}'; touch \"$HUBBUB_DATA\"; until [ -e a ] && [ -e b ]; do sleep 0.01; done; echo both",

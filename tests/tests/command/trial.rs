@@ -1,5 +1,5 @@
-//! The whole in one: everyone who listens sees everything in order; one who stops harms nobody; who
-//! is sent away comes back.
+//! End-to-end scenarios: ordering under load, isolation from slow consumers, and reconnecting after
+//! a drain.
 
 use hubbub_tests::{hub, wait, Encoding, Hub, Program};
 use rustix::process::Signal;
@@ -28,7 +28,8 @@ fn every_subscriber_receives_all_messages_in_order() {
         }
     });
     let json_reader = std::thread::spawn(move || {
-        // Whoever parses while he reads may be too slow in a debug build, and be cut for it.
+        // Parse afterward: in a debug build, parsing while reading could get this client closed as
+        // a slow consumer.
         let lines: Vec<String> = (0..LINES).map(|_| json.expect_line()).collect();
         for (n, line) in lines.iter().enumerate() {
             let event: Value = serde_json::from_str(line).unwrap();

@@ -1,10 +1,10 @@
-//! Help, wrong usage, no connection, time limits: the exit codes that scripts rely on.
+//! Help output, and the exit codes for usage errors, rejections, connection failures and timeouts.
 
 use hubbub_tests::program::hubbub_command;
 use hubbub_tests::{hub, hubbub, Encoding, Finished, Hub, ClosedPort, Program};
 use std::net::TcpListener;
 
-/// Runs `hubbub` without naming a server.
+/// Runs `hubbub` without a default `--server` argument.
 fn run(args: &[&str]) -> Finished {
     let mut command = hubbub_command();
     command.args(args);
@@ -60,7 +60,7 @@ const SUBCOMMANDS: &[&str] = &[
 fn help_lists_every_subcommand_with_examples() {
     let help = run(&["--help"]);
     let commands = help.ok().lines().skip_while(|line| *line != "Talk:").take_while(|line| !line.is_empty());
-    // Some share a row: `create, delete  Create a channel…`.
+    // Some subcommands share a row, such as `create, delete`.
     let names = commands.filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
     let names: Vec<&str> = names.flat_map(|names| names.split(", ")).collect();
     for name in SUBCOMMANDS {
@@ -164,7 +164,7 @@ fn timeout_exits_4() {
     provider.call("serve slow").ok();
     hubbub(&hub, ["request", "slow", "x", "--timeout", "200ms"]).failed(4);
     hubbub(&hub, ["sub", "ops", "--timeout", "200ms"]).failed(4);
-    // Something that accepts and says nothing.
+    // This listener accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = silent.local_addr().unwrap().to_string();
     run(&["--server", &addr, "--timeout", "300ms", "ping"]).failed(4);
@@ -217,7 +217,7 @@ fn operator_authenticates_with_token_from_data_directory() {
     let data = hub.data_dir().to_str().unwrap().to_owned();
     hubbub(&hub, ["welcome", "--scope=server", "maintenance", "at", "noon", "--data-dir", &data]).ok();
     assert!(hubbub(&hub, ["welcome", "--scope=server"]).ok().contains("maintenance at noon"));
-    // What another client created is deleted by operators alone.
+    // Only operators can delete a channel that another client created.
     hubbub(&hub, ["create", "old"]).ok();
     assert_eq!(hubbub(&hub, ["delete", "old", "--data-dir", &data]).ok(), "deleted old\n");
     assert_eq!(hubbub(&hub, ["channels"]).ok(), "");

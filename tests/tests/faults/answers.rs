@@ -1,5 +1,5 @@
-//! Checks what a client is told about its own commands and its own connection: each command has one answer, in time,
-//! and a connection ends with its reason.
+//! Checks replies and disconnects: every command gets exactly one timely reply, and every close
+//! carries a reason.
 
 use crate::delivery::DeliveryChecker;
 use crate::promises::{
@@ -11,12 +11,12 @@ use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-/// What a slow machine may add to any time limit. A guess, generous.
+/// Generous margin added to every time limit for slow machines.
 const SLACK: Duration = Duration::from_secs(8);
-/// A command that was sent so shortly before the hub began to stop may not have been read any more.
+/// A command sent less than this long before a drain began may never have been read by the server.
 const DRAIN_RACE_WINDOW: Duration = Duration::from_secs(2);
 
-/// Lists that ask all servers.
+/// Commands that gather a list from all servers.
 const LIST_COMMANDS: [&str; 5] = ["clients", "channels", "who", "services", "history"];
 
 #[derive(Debug)]
@@ -25,18 +25,20 @@ struct PendingCommand {
     command: Value,
 }
 
-/// A service that a client offers.
+/// A client that provides a service.
 #[derive(Debug)]
 struct Provider {
     service: String,
+    /// When the `serve` command was confirmed.
     since: Option<Time>,
 }
 
 #[derive(Debug, Default)]
 pub struct ReplyChecker {
-    /// By connection and `id`.
+    /// Commands awaiting a reply, keyed by connection and `id`.
     pending: BTreeMap<(usize, u64), PendingCommand>,
-    /// Publishes without an answer, on connections that the hub closed in good order.
+    /// Connection, `id` and close time of publishes that were unacknowledged when the hub closed
+    /// the connection gracefully.
     unacked_publishes: Vec<(usize, u64, Time)>,
     providers: HashMap<usize, Provider>,
 }
@@ -105,7 +107,7 @@ impl ReplyChecker {
         }
     }
 
-    /// A request succeeds if a provider was there all the time and could be reached.
+    /// Checks that a request succeeded if a provider was registered and reachable throughout.
     fn check_request(
         &self,
         history: &History,
@@ -124,7 +126,7 @@ impl ReplyChecker {
         }
         let is_available = |(conn, provider): (&usize, &Provider)| {
             let provider_server = history.conns[conn].server;
-            // Other servers hear of a service a little later.
+            // A new service takes a moment to propagate to the other servers.
             let is_propagated = provider.since.is_some_and(|since| since + SLACK < pending.sent_at);
             provider.service == pending.command["service"]
                 && is_propagated
@@ -155,7 +157,7 @@ impl ReplyChecker {
             );
             return;
         }
-        // The client may have read late that its server closed the connection.
+        // Use the start of the drain, since the client may have noticed the close much later.
         let drain_started = history.terminated_by(Fault::Drain, client).unwrap_or(at);
         for (id, sent_at, command) in outstanding {
             let was_stopped = history.had_fault(client.server, &[Fault::Pause, Fault::Hang], sent_at);
@@ -169,7 +171,7 @@ impl ReplyChecker {
         }
     }
 
-    /// Commands without an answer on connections that are still open.
+    /// Returns the number of commands awaiting a reply on open connections.
     pub fn pending_count(&self) -> usize {
         self.pending.len()
     }
@@ -201,7 +203,7 @@ fn check_closing(history: &History, client: &Conn, at: Time, closing: &Value, vi
         return;
     }
     if closing.get("text").is_some() {
-        return; // text has no retry_ms and no try
+        return; // the text encoding has no `retry_ms` or `try`
     }
     let suggested: Vec<&str> =
         closing["try"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();

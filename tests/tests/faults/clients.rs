@@ -1,5 +1,7 @@
-//! Many raw clients in one thread. They publish, listen, offer and call services, ask for lists, come and go, and
-//! connect again when they have lost their server. Everything that they send and receive goes to the checker.
+//! Simulates many raw JSON clients on one thread.
+//!
+//! The clients publish, subscribe, provide and call services, request lists, and reconnect when
+//! they lose their server. All of their traffic is passed to the checker.
 
 use crate::promises::Checker;
 use crate::record::{Entry, Fault, Time};
@@ -14,38 +16,39 @@ use std::path::Path;
 use std::sync::mpsc::{channel, Receiver, Sender};
 use std::time::{Duration, Instant};
 
-/// Publishers choose among these. `join.*` are the ones that joiners subscribe to one after the other.
+/// Number of `room.*` channels.
 const ROOM_CHANNELS: u64 = 3;
+/// Number of `join.*` channels, which each [`Role::Joiner`] subscribes to one by one.
 const JOIN_CHANNELS: u64 = 12;
-/// A request may take this long. Long enough for any pause of the provider's server.
+/// Request timeout, long enough to outlast any pause of the provider's server.
 const REQUEST_TIMEOUT_MS: u64 = 10_000;
-/// If the clients did not run for this long, the servers may not have either.
+/// If the client thread was not scheduled for this long, the servers may have been starved of CPU
+/// too.
 const STARVATION_THRESHOLD: Duration = Duration::from_secs(1);
-/// A lost client tries again after this.
 const RECONNECT_DELAY: Duration = Duration::from_millis(10);
 
-/// What a client does all day.
+/// The behavior of a simulated client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Role {
     /// Publishes a few messages every few milliseconds.
     Publisher,
-    /// Listens to one channel by name, and to the same and others by pattern.
+    /// Subscribes to channels by name and through an overlapping pattern.
     Subscriber,
-    /// The same, and does not read for seconds at times.
+    /// Subscribes, and periodically stops reading for up to three seconds.
     SlowSubscriber,
-    /// Subscribes to another channel every now and then.
+    /// Periodically subscribes to one more channel.
     Joiner,
-    /// A member of a group, by name or by pattern.
+    /// Joins a group, by channel name or by pattern.
     GroupMember,
-    /// Listens to the hub's own events.
+    /// Subscribes to `$sys` events.
     Watcher,
-    /// Offers a service on every server, or one that exists only on the first.
+    /// Provides the service `far` on the first server, and `near` on all others.
     Provider,
-    /// Sends requests to both.
+    /// Sends requests to both services.
     Caller,
-    /// Asks for lists.
+    /// Requests cluster-wide lists.
     Lister,
-    /// Says something and leaves, in good order or with a reset.
+    /// Publishes once and disconnects, either gracefully or with a reset.
     Transient,
 }
 
@@ -67,7 +70,6 @@ struct Client {
     role: Role,
     server: usize,
     connection: Option<Connection>,
-    /// When it acts next.
     next_action_at: Time,
 }
 
@@ -76,24 +78,23 @@ struct Connection {
     stream: TcpStream,
     input: Vec<u8>,
     output: VecDeque<u8>,
-    /// Until when it does not read.
+    /// The client does not read before this time.
     paused_until: Time,
-    /// Commands of its own, so far.
+    /// Number of actions performed on this connection.
     steps: u64,
-    /// When it connected.
     connected_at: Time,
 }
 
-/// All clients, and the checker of what they see.
+/// All simulated clients, and the checker that verifies their traffic.
 pub struct Clients {
     pub checker: Checker,
-    /// Whether publishers publish and visitors come.
+    /// Whether the clients are generating load.
     pub is_active: bool,
     clients: Vec<Client>,
     addrs: Vec<SocketAddr>,
     started: Instant,
     last_poll: Time,
-    /// Whether nobody had anything to read in the last turn.
+    /// Whether no socket was ready in the last poll.
     is_quiet: bool,
     last_conn: usize,
     last_id: u64,
@@ -101,18 +102,18 @@ pub struct Clients {
     transcript: Box<dyn Write>,
 }
 
-/// Tells the clients' thread what is done to the servers.
+/// Reports injected faults to the client thread.
 pub struct FaultLog(Sender<(Time, Entry)>, Instant);
 
 impl FaultLog {
     pub fn record(&self, entry: Entry) {
-        // Nobody listens after a panic.
+        // The receiver is dropped if the client thread panics.
         let _ = self.0.send((self.1.elapsed(), entry));
     }
 }
 
 impl Clients {
-    /// Clients of servers at these addresses.
+    /// Creates one client for each entry of [`ROLES`] on each server.
     pub fn new(addrs: Vec<SocketAddr>, rng: Rng) -> Clients {
         let client = |server, role| Client { role, server, connection: None, next_action_at: Time::ZERO };
         let clients = (0..addrs.len()).flat_map(|server| ROLES.map(|role| client(server, role))).collect();
@@ -135,24 +136,25 @@ impl Clients {
         self.started.elapsed()
     }
 
-    /// The names of all clients that are connected, with their servers.
+    /// Returns the name and server index of every connected client.
     pub fn connected(&self) -> Vec<(String, usize)> {
         let connections = self.clients.iter().filter_map(|client| client.connection.as_ref().map(|connection| (connection, client.server)));
         connections.map(|(connection, server)| (client_name(connection.conn), server)).collect()
     }
 
-    /// Whether all visitors have left, and everybody else is connected and has read everything.
+    /// Returns `true` if all transient clients have disconnected, and all others are connected and
+    /// have nothing left to read.
     pub fn are_idle(&self) -> bool {
         let is_settled = |client: &Client| client.connection.is_some() == (client.role != Role::Transient);
         self.is_quiet && self.checker.replies.pending_count() == 0 && self.clients.iter().all(is_settled)
     }
 
-    /// From now on, the record is also written to this file, for people.
+    /// Starts writing a human-readable transcript to `path`.
     pub fn open_transcript(&mut self, path: &Path) {
         self.transcript = Box::new(BufWriter::new(File::create(path).expect("a file can be made")));
     }
 
-    /// Writes all broken promises below the record, and forgets them. Returns a shorter report.
+    /// Appends all violations to the transcript, clears them, and returns a summary.
     pub fn take_report(&mut self) -> String {
         let violations = std::mem::take(&mut self.checker.violations);
         for violation in &violations.0 {
@@ -172,7 +174,7 @@ impl Clients {
         self.checker.observe(at, entry);
     }
 
-    /// Lets the clients live while something else is done in another thread.
+    /// Drives the clients while `job` runs on another thread.
     pub fn run_during<T: Send>(&mut self, job: impl FnOnce(&FaultLog) -> T + Send) -> T {
         let (sender, entries) = channel();
         let log = FaultLog(sender, self.started);
@@ -187,17 +189,17 @@ impl Clients {
         })
     }
 
-    /// Lets them live until a condition holds. Returns false at the limit.
+    /// Drives the clients until `condition` holds. Returns `false` on timeout.
     pub fn run_until(&mut self, timeout: Duration, mut condition: impl FnMut(&Clients) -> bool) -> bool {
         let (_sender, no_faults) = channel();
         let deadline = self.now() + timeout;
         self.last_poll = self.now();
-        self.is_quiet = false; // nobody has looked yet
+        self.is_quiet = false; // unknown until the next poll
         while !condition(self) {
             if self.now() > deadline {
                 return false;
             }
-            // A condition may cost more than a turn.
+            // Evaluating the condition can cost more than a poll.
             let next = self.now() + Duration::from_millis(20);
             while self.now() < next {
                 self.poll_once(&no_faults);
@@ -206,7 +208,7 @@ impl Clients {
         true
     }
 
-    /// Each publisher publishes once more to each channel.
+    /// Publishes a final message from every publisher to every channel.
     pub fn publish_final_messages(&mut self) {
         for index in 0..self.clients.len() {
             if self.clients[index].role == Role::Publisher {
@@ -217,7 +219,7 @@ impl Clients {
         }
     }
 
-    /// Joiners start again, so that the next faults find new subscriptions.
+    /// Disconnects the joiners, so that they subscribe anew during the next round's faults.
     pub fn reset_joiners(&mut self) {
         for index in 0..self.clients.len() {
             if self.clients[index].role == Role::Joiner {
@@ -226,7 +228,7 @@ impl Clients {
         }
     }
 
-    /// Waits for the network for a moment, reads and writes what is possible, and lets clients act.
+    /// Polls the sockets briefly, performs all ready I/O, and runs the client actions that are due.
     fn poll_once(&mut self, entries: &Receiver<(Time, Entry)>) {
         let now = self.now();
         let last = std::mem::replace(&mut self.last_poll, now);
@@ -243,7 +245,7 @@ impl Clients {
             fds.push(PollFd::new(&connection.stream, PollFlags::IN | wants_write));
         }
         let timeout = Timespec { tv_sec: 0, tv_nsec: 4_000_000 };
-        let _ = poll(&mut fds, Some(&timeout)); // an interrupted call is as good as an early one
+        let _ = poll(&mut fds, Some(&timeout)); // EINTR is just an early wakeup
         let ready: Vec<bool> = fds.iter().map(|fd| !fd.revents().is_empty()).collect();
         drop(fds);
         self.is_quiet = !ready.contains(&true);
@@ -277,7 +279,7 @@ impl Clients {
             Err(e) => !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted),
         };
         let (conn, mut input) = (connection.conn, std::mem::take(&mut connection.input));
-        // A fault is noted before it strikes, so it comes before what the client has just read.
+        // Faults are reported before they are injected, so they precede the data just read.
         self.record_faults(entries);
         let complete_len = input.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
         for line in input[..complete_len].split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
@@ -305,13 +307,13 @@ impl Clients {
         while !connection.output.is_empty() {
             match connection.stream.write(connection.output.as_slices().0) {
                 Ok(n) => drop(connection.output.drain(..n)),
-                // If the connection is broken, reading shows it, after what still arrives.
+                // Leave a broken connection to `read`, which first receives any remaining data.
                 Err(_) => return,
             }
         }
     }
 
-    /// The end of a connection.
+    /// Records a closed connection and schedules the reconnect.
     fn on_disconnect(&mut self, index: usize, by_client: bool) {
         let now = self.now();
         if let Some(connection) = self.clients[index].connection.take() {
@@ -320,7 +322,7 @@ impl Clients {
         }
     }
 
-    /// Ends a connection, either with a reset or as `nc` does.
+    /// Closes a client's connection, either gracefully or with a reset.
     fn disconnect(&mut self, index: usize, gracefully: bool) {
         if let Some(connection) = self.clients[index].connection.as_ref().filter(|_| !gracefully) {
             let _ = rustix::net::sockopt::set_socket_linger(&connection.stream, Some(Duration::ZERO));
@@ -339,7 +341,7 @@ impl Clients {
     }
 
     fn publish(&mut self, index: usize, channel: &str) {
-        // The data begins with the id, by which the checker knows the message.
+        // The payload starts with the command's id, which identifies the message to the checker.
         let padding =
             if self.rng.u32(..50) == 0 { "x".repeat(self.rng.usize(..4000)) } else { String::new() };
         let data = format!("{} {padding}", self.last_id + 1);
@@ -349,7 +351,8 @@ impl Clients {
     fn connect(&mut self, index: usize) {
         let (role, server, now) = (self.clients[index].role, self.clients[index].server, self.now());
         self.clients[index].next_action_at = now + RECONNECT_DELAY;
-        // A server that is down refuses at once, and one that hangs accepts.
+        // A server that is down refuses the connection immediately. For a stopped one, the kernel
+        // accepts it.
         let Ok(stream) = TcpStream::connect_timeout(&self.addrs[server], Duration::from_millis(200)) else {
             return;
         };
@@ -366,7 +369,8 @@ impl Clients {
         let member = |channel: &str| json!({"op": "subscribe", "channel": channel, "group": "workers"});
         let commands = match role {
             Role::Subscriber => vec![subscribe("room.0"), subscribe("room.*"), subscribe("jobs.a")],
-            // On the other servers, a joiner's subscription is the first one to its channel.
+            // Only on the first server, so that elsewhere a joiner is the first subscriber of its
+            // channel.
             Role::SlowSubscriber if server == 0 => vec![subscribe("room.1"), subscribe("join.>")],
             Role::SlowSubscriber => vec![subscribe("room.1")],
             Role::GroupMember if server % 2 == 0 => vec![member("jobs.a")],
@@ -379,7 +383,7 @@ impl Clients {
         commands.into_iter().for_each(|command| self.send(index, command));
     }
 
-    /// What a client does when its time has come.
+    /// Performs a client's next action and schedules the following one.
     fn act(&mut self, index: usize) {
         let (role, server, now) = (self.clients[index].role, self.clients[index].server, self.now());
         let Some(connection) = self.clients[index].connection.as_mut() else {
@@ -392,7 +396,7 @@ impl Clients {
         let (steps, is_new) = (connection.steps, now < connection.connected_at + Duration::from_secs(1));
         let delay_ms = match role {
             Role::Publisher if self.is_active => {
-                // A new client has much to say: it may have come to a new server.
+                // Publish more on a new connection, since its server may have just started.
                 for _ in 0..self.rng.u32(1..=if is_new { 4 } else { 2 }) {
                     let channels = channels();
                     let channel = &channels[self.rng.usize(..channels.len())];
@@ -426,7 +430,7 @@ impl Clients {
                 self.send(index, list);
                 self.rng.u64(100..800)
             }
-            // Its requests must go to another one.
+            // Forces its requests to fail over to another provider.
             Role::Provider if self.is_active && server == 1 && steps > 1 => return self.disconnect(index, false),
             Role::Provider if server == 1 => self.rng.u64(3000..15_000),
             Role::Transient if steps == 1 => {
@@ -443,7 +447,8 @@ impl Clients {
     }
 }
 
-/// An answer or event. A hub that has to close a connection before it has read anything gives the reason as text.
+/// Parses a reply or event. If the hub closes a connection before reading from it, the reason
+/// arrives in the text encoding.
 fn parse_line(line: &[u8]) -> Value {
     let text = String::from_utf8_lossy(line);
     match text.strip_prefix("* ").map(|notice| notice.strip_prefix("closing: ")) {
@@ -457,7 +462,7 @@ fn client_name(conn: usize) -> String {
     format!("c{conn}")
 }
 
-/// All channels that are published to.
+/// Returns all channels that publishers write to.
 fn channels() -> Vec<String> {
     let rooms = (0..ROOM_CHANNELS).map(|n| format!("room.{n}"));
     rooms.chain((0..JOIN_CHANNELS).map(|n| format!("join.{n}"))).chain(["jobs.a".into(), "jobs.b".into()]).collect()

@@ -1,5 +1,5 @@
-//! Checks what becomes of messages: who must receive each one, how often, in which order, and whether a subscriber
-//! learns of those that it does not receive.
+//! Checks message delivery: who must receive each message, how often and in which order, and
+//! whether losses are detectable.
 
 use crate::promises::{
     Violations, CLOSING_COMES, COUNTED, LOSS_SHOWS, ONE_COPY, ONE_MEMBER, ONE_NAME, ORDER, REACHES_ALL,
@@ -10,10 +10,12 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-/// docs/guides/high-availability.md: a subscription is confirmed after 250 ms if a server does not respond.
+/// A subscription is confirmed after this long even if a peer has not responded
+/// (docs/guides/high-availability.md).
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// A message that a client has published. Its `id` is also what its data starts with.
+/// A published message, identified by the `id` of its `publish` command, which also starts its
+/// payload.
 #[derive(Debug)]
 struct Message {
     conn: usize,
@@ -33,51 +35,54 @@ struct Ack {
 
 #[derive(Debug)]
 struct Subscription {
-    /// The `id` of the command, and when it was sent.
+    /// The `id` of the `subscribe` command.
     id: Value,
     requested_at: Time,
     pattern: String,
     group: Option<String>,
-    /// When its `ok` came.
+    /// When the `ok` reply arrived.
     confirmed_at: Option<Time>,
 }
 
-/// What one connection has subscribed to and received.
+/// The subscriptions and received messages of one connection.
 #[derive(Debug, Default)]
 struct Inbox {
     subscriptions: Vec<Subscription>,
     received: HashSet<u64>,
-    /// By origin and channel: the first and last `seq`.
+    /// The first and highest `seq` received, keyed by origin and channel.
     seq_ranges: HashMap<(String, String), (u64, u64)>,
-    /// By publisher and channel: the last message.
+    /// The highest message id received, keyed by publisher and channel.
     latest: HashMap<(usize, String), u64>,
-    /// When it was told that messages may be missing.
+    /// Arrival times of `gap` notices.
     gap_notices: Vec<Time>,
 }
 
-/// A client that is subscribed to a channel, or was.
+/// A current or former subscriber of one channel.
 struct Subscriber<'a> {
     conn: usize,
     client: &'a Conn,
     inbox: &'a Inbox,
-    /// Since when it receives every message, and through how many subscriptions.
+    /// When its first subscription outside a group was confirmed.
     since: Option<Time>,
+    /// Number of matching subscriptions outside a group.
     copies: u64,
-    /// Whether a server did not respond before the subscription was confirmed. It may have learned of it later.
+    /// Whether a subscription was confirmed by timeout, in which case a peer may have registered it
+    /// later.
     confirmed_by_timeout: bool,
-    /// The group that it shares messages with, and since when.
+    /// The group it is a member of, and when that subscription was confirmed.
     group: Option<(&'a str, Time)>,
 }
 
-/// All messages since everything was settled.
+/// Tracks the messages of the current round.
 #[derive(Debug, Default)]
 pub struct DeliveryChecker {
     messages: BTreeMap<u64, Message>,
     inboxes: HashMap<usize, Inbox>,
-    /// By origin and channel: which `seq` names which message.
+    /// Maps `seq` to message id, keyed by origin and channel.
     ids_by_seq: HashMap<(String, String), BTreeMap<u64, u64>>,
-    /// How many messages were checked, and how many of them a subscriber lost and learned of it.
+    /// Total number of messages checked.
     pub checked: u64,
+    /// Total number of losses that were detectable by the subscriber.
     pub detected_losses: u64,
 }
 
@@ -136,7 +141,7 @@ impl DeliveryChecker {
         self.record_seq(at, key, seq, id, violations);
     }
 
-    /// Two messages must not have the same name.
+    /// Records that `seq` identifies message `id`, and checks that it identifies no other message.
     fn record_seq(&mut self, at: Time, key: (String, String), seq: u64, id: u64, violations: &mut Violations) {
         let (origin, channel) = key.clone();
         let previous = self.ids_by_seq.entry(key).or_default().insert(seq, id);
@@ -155,7 +160,7 @@ impl DeliveryChecker {
         let last = range.1;
         range.1 = last.max(seq);
         if channel.starts_with("$sys.") {
-            // These come from the client's own server, so nothing excuses a gap.
+            // System events originate on the client's own server, so no fault excuses a gap.
             if seq != last + 1 {
                 violations.push(COUNTED, at, format!("{label} came after {last}"));
             }
@@ -168,7 +173,7 @@ impl DeliveryChecker {
         } else if seq <= last {
             violations.push(COUNTED, at, format!("{label} (message {id}) came after {last}"));
         }
-        // A message that was settled before still counts as one of its origin.
+        // A message from an earlier round is no longer tracked, but its `seq` is still recorded.
         if let Some(message) = self.messages.get(&id) {
             let latest = inbox.latest.entry((message.conn, channel)).or_default();
             if id < *latest {
@@ -183,12 +188,13 @@ impl DeliveryChecker {
         self.record_seq(at, key, seq, id, violations);
     }
 
-    /// Whether anybody has received a message.
+    /// Returns `true` if any client has received the message.
     pub fn was_received(&self, id: u64) -> bool {
         self.inboxes.values().any(|inbox| inbox.received.contains(&id))
     }
 
-    /// Whether everything has arrived that was published since the calm.
+    /// Returns `true` if every message published since the cluster converged has been acknowledged
+    /// and delivered.
     pub fn is_complete(&self, history: &History) -> bool {
         let is_recent = |m: &&Message| history.converged_at.is_some_and(|converged_at| m.sent_at >= converged_at);
         let channels: BTreeSet<&str> =
@@ -197,7 +203,8 @@ impl DeliveryChecker {
             let audience = self.audience(history, channel);
             let mut messages = self.messages.iter().filter(|(_, m)| is_recent(m) && m.channel == channel);
             messages.all(|(id, message)| {
-                // By group: whether a member has received it. Clients without a group are groups of one.
+                // Whether any member of each group has received the message. Other clients are
+                // groups of one.
                 let mut groups: HashMap<Result<&str, usize>, bool> = HashMap::new();
                 for subscriber in audience.iter().filter(|subscriber| subscriber.client.closed.is_none()) {
                     let group = subscriber.group.filter(|_| subscriber.copies == 0);
@@ -231,7 +238,7 @@ impl DeliveryChecker {
             inbox.gap_notices.clear();
             inbox.latest.clear();
         }
-        // The last ones stay, so that the next ones must follow them.
+        // Keep the last `seq` of each live origin, to check continuity into the next round.
         let origins: BTreeSet<&str> = history.servers.values().map(|info| info.origin.as_str()).collect();
         self.ids_by_seq.retain(|(origin, _), _| origins.contains(origin.as_str()));
         for ids_by_seq in self.ids_by_seq.values_mut() {
@@ -241,7 +248,7 @@ impl DeliveryChecker {
         }
     }
 
-    /// Who is subscribed to a channel, or was.
+    /// Returns the current and former subscribers of `channel`.
     fn audience<'a>(&'a self, history: &'a History, channel: &str) -> Vec<Subscriber<'a>> {
         let to_subscriber = |(conn, inbox): (&usize, &'a Inbox)| {
             let client = history.conns.get(conn)?;
@@ -270,7 +277,7 @@ impl DeliveryChecker {
         self.inboxes.iter().filter_map(to_subscriber).collect()
     }
 
-    /// Each `seq` names a message. Only a publisher that got no answer can explain one that nobody knows.
+    /// Checks that `seq` has no gaps, other than those that unacknowledged publishes can explain.
     fn check_seq_gaps(&self, history: &History, violations: &mut Violations) {
         for ((origin, channel), ids_by_seq) in &self.ids_by_seq {
             let (Some((first, _)), Some((last, _))) = (ids_by_seq.first_key_value(), ids_by_seq.last_key_value())
@@ -289,31 +296,34 @@ impl DeliveryChecker {
     }
 }
 
-/// How long servers may disagree whether another one is dead: some pings, and the time for an objection.
+/// How long servers may disagree about whether a peer is dead: a few pings plus the time to refute
+/// a suspicion.
 const DETECTION_SKEW: Time = Time::from_secs(5);
 
 impl Inbox {
-    /// Whether the client can know that a message is missing: it received earlier and later ones of the same origin,
-    /// or a notice.
+    /// Returns `true` if the client can detect the loss of a message, from a jump in `seq` or from
+    /// a `gap` notice.
     fn can_detect_loss(&self, message: &Message, ack: &Ack) -> bool {
         let range = self.seq_ranges.get(&(ack.origin.clone(), message.channel.clone()));
         range.is_some_and(|(first, last)| (first + 1..*last).contains(&ack.seq)) || self.has_gap_notice_after(message)
     }
 
-    /// Whether a notice came after a message to a group was sent, or shortly before: its server may have noticed later
-    /// than others that the chosen one is dead.
+    /// Returns `true` if a `gap` notice arrived after, or shortly before, a group message was sent.
+    /// The publisher's server may have been the last to detect that the chosen member's server is
+    /// dead.
     fn has_recent_gap_notice(&self, message: &Message) -> bool {
         self.gap_notices.iter().any(|notice| *notice + DETECTION_SKEW >= message.sent_at)
     }
 
-    /// Whether a notice came after a message was sent. An earlier one cannot mean this message.
+    /// Returns `true` if a `gap` notice arrived after the message was sent. An earlier notice
+    /// cannot refer to it.
     fn has_gap_notice_after(&self, message: &Message) -> bool {
         self.gap_notices.iter().any(|notice| *notice >= message.sent_at)
     }
 }
 
-/// Everybody who was subscribed before the message was sent receives it, or learns that it is lost. Returns how often it
-/// was lost that way.
+/// Checks that every client that subscribed before the message was sent either receives it or can
+/// detect its loss. Returns the number of detectable losses.
 fn check_subscribers(
     history: &History,
     audience: &[Subscriber],
@@ -366,17 +376,19 @@ fn check_subscribers(
     detected_losses
 }
 
-/// One member of each group receives the message. If none does, because of a fault, a member must have been told, or have
-/// left.
+/// Checks that exactly one member of each group receives the message. If a fault prevents that, a
+/// member must have received a `gap` notice or disconnected. Also checks the subscriber count in
+/// the acknowledgment.
 fn check_groups(history: &History, audience: &[Subscriber], id: u64, message: &Message, ack: &Ack, violations: &mut Violations) {
-    // By group: the members that received it, whether all were there all the time, and whether one was told of a loss.
+    // Per group: the members that received the message, whether membership was stable, and whether
+    // a loss was detectable.
     let mut groups: BTreeMap<&str, (Vec<usize>, bool, bool)> = BTreeMap::new();
     let (mut clients, mut copies) = (0, 0);
-    // Who had left before does not matter.
+    // Ignore clients that disconnected before the message was sent.
     for subscriber in audience.iter().filter(|subscriber| subscriber.client.closed.is_none_or(|closed| closed > message.sent_at)) {
         let has_received = subscriber.inbox.received.contains(&id);
         match subscriber.group {
-            // A member that came later may receive it, but need not.
+            // A member that joined later may receive the message, but does not have to.
             Some((_, since)) if subscriber.copies == 0 && since >= message.sent_at && !has_received => {}
             Some((name, since)) if subscriber.copies == 0 => {
                 let (receivers, is_stable, is_detectable) = groups.entry(name).or_insert((Vec::new(), true, false));
@@ -403,7 +415,7 @@ fn check_groups(history: &History, audience: &[Subscriber], id: u64, message: &M
             );
         }
     }
-    // A client elsewhere with overlapping subscriptions may count more than once.
+    // A client on another server may be counted once per overlapping subscription.
     let groups_reached = groups.values().filter(|(receivers, ..)| !receivers.is_empty()).count() as u64;
     let expected = clients + groups_reached..=copies + groups_reached;
     if history.converged_at.is_some_and(|converged_at| converged_at < message.sent_at) && !expected.contains(&ack.subscribers) {
@@ -412,13 +424,14 @@ fn check_groups(history: &History, audience: &[Subscriber], id: u64, message: &M
     }
 }
 
-/// Whether a message was in a client's queue before its own server closed the connection in good order.
+/// Returns `true` if the client's own server accepted the message before closing the connection in
+/// a drain.
 fn must_have_been_queued(client: &Conn, ack: &Ack) -> bool {
     let drained = client.closing.as_ref().filter(|(_, closing)| closing["code"] == "draining");
     client.origin == ack.origin && drained.is_some_and(|(closed, _)| ack.at < *closed)
 }
 
-/// Whether a subscription covers a channel.
+/// Returns `true` if `pattern` matches `channel`.
 pub fn matches(pattern: &str, channel: &str) -> bool {
     if channel.starts_with('$') && !pattern.starts_with('$') {
         return false;

@@ -1,20 +1,21 @@
-//! Checks the hub's own events: what `$sys.client.*` and `$sys.server.*` tell each watcher must make sense, and must
-//! end with the truth.
+//! Checks that the `$sys.client.*` and `$sys.server.*` events that each watcher receives are
+//! consistent, and converge on the actual state.
 
 use crate::promises::{Violations, CLOSED_ONCE, EVENTS};
 use crate::record::{Entry, History, Time};
 use serde_json::Value;
 use std::collections::HashMap;
 
-/// What one connection was told.
+/// The state of the cluster according to the events that one connection has received.
 #[derive(Debug, Default)]
 struct Watcher {
-    /// The `id` of its last subscription, and when the `ok` came.
+    /// The `id` of the last `subscribe` command.
     subscribe_id: Value,
+    /// When that subscription was confirmed.
     since: Option<Time>,
-    /// By client id: whether it is connected.
+    /// Whether each client is connected, keyed by client id.
     clients: HashMap<String, bool>,
-    /// By origin: whether the server is there.
+    /// Whether each server is up, keyed by origin.
     servers: HashMap<String, bool>,
 }
 
@@ -51,7 +52,7 @@ impl EventChecker {
         }
     }
 
-    /// Everybody must have been told how things are now.
+    /// Checks that every watcher's view matches the actual state.
     pub fn finish_round(&mut self, history: &History, at: Time, violations: &mut Violations) {
         for (conn, watcher) in &mut self.watchers {
             let Some(since) = watcher.since else { continue };
@@ -65,7 +66,8 @@ impl EventChecker {
                 let label = format!("client {other} of server {client_server}, {id}, connected at {opened:.3} s");
                 match (client.closed, watcher.clients.get(id)) {
                     (None, None) if client.opened > since => report(format!("was never told of {label}")),
-                    // Clients that came and went while a server was out of reach are nobody's business.
+                    // A client that connected and disconnected while its server was unreachable
+                    // need not be reported.
                     (Some(_), None)
                         if client.opened > since && !history.was_disrupted(server, client_server, client.opened) =>
                     {
@@ -89,7 +91,7 @@ impl EventChecker {
 }
 
 impl Watcher {
-    /// Takes an event. Says what is wrong if it does not fit the earlier ones.
+    /// Applies an event. Returns the violation if it contradicts earlier events.
     fn apply(&mut self, event: &str, data: &Value) -> Option<(crate::promises::Promise, &'static str)> {
         let id = |key: &str| data[key].as_str().unwrap_or_default().to_owned();
         match event {

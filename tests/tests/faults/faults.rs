@@ -1,4 +1,4 @@
-//! Chooses faults from a seed, and does them to real servers.
+//! Generates a fault schedule from a seed and injects it into real servers.
 
 use crate::clients::FaultLog;
 use crate::record::{Entry, Fault, Time};
@@ -6,19 +6,20 @@ use fastrand::Rng;
 use hubbub_tests::{Cluster, Network};
 use std::time::{Duration, Instant};
 
-/// One fault of a sequence.
+/// One fault in a schedule.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Step {
     pub fault: Fault,
     pub server: usize,
-    /// The servers that it is cut off from, or all others.
+    /// The peers affected by the fault: one for a partial partition, otherwise all.
     pub peers: Vec<usize>,
-    /// Since the start of the sequence.
+    /// Offset from the start of the schedule.
     pub start: Time,
     pub end: Time,
 }
 
-/// Chooses this many faults. Two of them may overlap, but never on one server, and never on all servers.
+/// Generates `count` faults. Faults may overlap, but never on the same server, and never on all
+/// servers at once.
 pub fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     let mut start = Duration::ZERO;
@@ -30,7 +31,7 @@ pub fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) ->
             Fault::Kill | Fault::Drain => rng.u64(0..3000),
             Fault::Pause => rng.u64(500..3500),
             Fault::Hang => rng.u64(6000..13_000),
-            // Short enough for the links to survive, or not.
+            // Half of the partitions are short enough for the links to survive.
             Fault::OneWayPartition | Fault::Partition if rng.bool() => rng.u64(1000..5000),
             Fault::OneWayPartition | Fault::Partition | Fault::PacketLoss | Fault::CpuStarvation => rng.u64(5000..12_000),
         });
@@ -44,20 +45,21 @@ pub fn choose(rng: &mut Rng, count: usize, servers: usize, has_network: bool) ->
         if active.len() < servers - 1 && active.iter().all(|step| step.server != server) {
             steps.push(Step { fault, server, peers, start, end: start + duration });
         }
-        // The next one may begin before this one is over.
+        // The next fault may start before this one ends.
         start += Duration::from_millis(rng.u64(500..5000));
     }
     steps
 }
 
-/// Does all of them, each at its time. Afterwards all servers run and nothing keeps them apart.
+/// Injects the faults on schedule. On return, all servers are running and all partitions are
+/// healed.
 pub fn inject(steps: &[Step], cluster: &mut Cluster, network: Option<&Network>, log: &FaultLog) {
     let started = Instant::now();
     let mut transitions: Vec<(Time, bool, &Step)> =
         steps.iter().flat_map(|step| [(step.start, true, step), (step.end, false, step)]).collect();
     transitions.sort_by_key(|(at, ..)| *at);
     for (at, is_start, step) in transitions {
-        // This is the fault's own time and not a wait for something.
+        // This sleep paces the schedule; it does not wait for a condition.
         std::thread::sleep(at.saturating_sub(started.elapsed()));
         if is_start {
             let (fault, server, peers) = (step.fault, step.server, step.peers.clone());
@@ -76,7 +78,7 @@ pub fn inject(steps: &[Step], cluster: &mut Cluster, network: Option<&Network>, 
     }
 }
 
-/// What the checker has to know of a server that has just started.
+/// Returns the history entry for a server that has just started.
 pub fn started_entry(cluster: &Cluster, server: usize) -> Entry {
     let hub = cluster.hub(server);
     Entry::Started { server, addr: hub.addr().to_string(), origin: hub.origin().to_owned() }
@@ -95,7 +97,7 @@ fn begin(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
                 network.block_outbound_to(step.server, &step.peers);
             }
         }
-        Fault::CpuStarvation => {} // nobody chooses it
+        Fault::CpuStarvation => {} // only observed, never injected
     }
 }
 

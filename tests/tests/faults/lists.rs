@@ -1,11 +1,13 @@
-//! Compares the lists of all servers with each other and with the truth, when nothing is wrong any more.
+//! Checks that the servers' lists agree with each other and with the actual state once all faults
+//! are healed.
 
 use hubbub_tests::cluster::missing;
 use hubbub_tests::{Encoding, Hub};
 use serde_json::Value;
 use std::collections::BTreeSet;
 
-/// Lists that must be the same everywhere, and the keys that count. The others differ from server to server.
+/// List commands whose results must match on all servers, with the keys to compare. The other keys
+/// vary by server.
 const LISTS: [(&str, &[&str]); 4] = [
     ("channels", &["name", "subscribers", "messages"]),
     ("services", &["name", "providers"]),
@@ -13,22 +15,22 @@ const LISTS: [(&str, &[&str]); 4] = [
     ("history room.0 50", &["origin", "seq"]),
 ];
 
-/// What one server lists.
+/// The lists reported by one server.
 #[derive(Debug, Clone, Default)]
 pub struct View {
     pub server: String,
-    /// The clients of the test as `name@server`, and the names of the servers that are alive.
+    /// The simulated clients as `name@server`, and the names of the live servers.
     pub members: BTreeSet<String>,
     /// The rows of [`LISTS`].
     pub lists: Vec<BTreeSet<String>>,
-    /// Servers that did not answer.
+    /// Servers that did not respond.
     pub missing: Vec<String>,
 }
 
-/// Asks a server for all lists.
+/// Fetches all lists from one server.
 pub fn view(hub: &Hub) -> View {
     let mut client = hub.client(Encoding::Json);
-    // Only the clients of the test have such names, and not the ones that ask here.
+    // The pattern matches the simulated clients, but not this one.
     let clients = client.call("clients c*").json()["clients"].clone();
     let servers = client.call("servers").json()["servers"].clone();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -49,7 +51,7 @@ pub fn view(hub: &Hub) -> View {
     view
 }
 
-/// Says where the servers differ from the truth or from each other.
+/// Describes how the views differ from the expected `members` or from each other.
 pub fn differences(views: &[View], members: &BTreeSet<String>) -> Vec<String> {
     let mut differences = Vec::new();
     for view in views {

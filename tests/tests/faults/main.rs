@@ -1,9 +1,10 @@
-//! Real servers under load and under faults, and a checker of what the documents promise. The faults come from a
-//! seed, which is printed with them. `HUBBUB_FAULTS_MINUTES` sets how long it goes on, and `HUBBUB_SEED` selects other faults.
+//! Fault injection: runs real servers under load and checks the documented guarantees.
 //!
-//! The test in this file covers live traffic on the mesh. [`durable`] covers what is in the database.
+//! Faults are generated from a seed, which is printed and can be set with `HUBBUB_SEED`.
+//! `HUBBUB_FAULTS_MINUTES` sets the duration of the run. The test in this file covers live traffic
+//! between servers; [`durable`] covers state in the database.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
 mod answers;
 mod clients;
@@ -27,14 +28,16 @@ use std::fmt::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// The seed unless `HUBBUB_SEED` is set. Its first round has four different faults, with or without namespaces.
+/// The seed used unless `HUBBUB_SEED` is set. Its first round has four different faults, with or
+/// without network namespaces.
 const DEFAULT_SEED: u64 = 639;
-/// Faults of one round. After each round, everything must be well again.
+/// The cluster must recover fully after each round.
 const FAULTS_PER_ROUND: usize = 4;
-/// What a slow machine may need for what the servers do in ten seconds at most, and the last messages.
+/// Time allowed for each recovery step. The servers need at most ten seconds; the rest is margin
+/// for slow machines.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// A number from the environment.
+/// Reads an integer from an environment variable.
 fn env_number(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
     Some(value.parse().unwrap_or_else(|_| panic!("{name}={value}: it must be a whole number")))
@@ -52,7 +55,8 @@ fn guarantees_hold_under_faults() {
     let namespaces = network.clone();
     let mut cluster = Cluster::with(count, move |index, builder| match &namespaces {
         Some(network) => {
-            // A run folder of its own: they must find each other through the network alone.
+            // Separate runtime directories force the servers to discover each other over the
+            // network.
             let runtime_dir = builder.dir().join("run");
             network.attach(index, builder).run_dir(&runtime_dir).args(network.join_args())
         }
@@ -96,7 +100,8 @@ fn guarantees_hold_under_faults() {
     assert!(!has_violations, "promises were broken:\n{summary}");
 }
 
-/// Waits until the servers agree, lets everybody say something once more, and checks everything.
+/// Waits for the servers to converge, publishes a final set of messages, and runs the end-of-round
+/// checks.
 fn finish_round(clients: &mut Clients, cluster: &Cluster) {
     clients.is_active = false;
     clients.run_until(RECOVERY_TIMEOUT, Clients::are_idle);

@@ -1,11 +1,12 @@
-//! The promises of the documents that are checked, word for word, and what breaks them. Each check names one.
+//! The guarantees under test, quoted verbatim from the documentation, and the checker that reports
+//! violations of them.
 
 use crate::record::{Entry, History, Time};
 use crate::{answers::ReplyChecker, delivery::DeliveryChecker, events::EventChecker};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A sentence of a document.
+/// A guarantee quoted from the documentation.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Clone, Copy)]
 pub struct Promise {
     pub document: &'static str,
@@ -15,7 +16,7 @@ pub struct Promise {
 macro_rules! promises {
     ($($document:literal: $($name:ident $quote:literal,)*)*) => {
         $($(pub const $name: Promise = Promise { document: $document, quote: $quote };)*)*
-        /// All of them.
+        /// All guarantees declared in this module.
         pub const ALL: &[Promise] = &[$($($name,)*)*];
     };
 }
@@ -49,12 +50,12 @@ promises! {
     AGREE "Ten seconds after it heals, all servers agree again.",
 }
 
-/// Violations that follow each other so closely have one cause, as a rule.
+/// Violations less than this far apart usually share a cause, and are reported as one burst.
 const BURST_GAP: Duration = Duration::from_millis(300);
-/// The most bursts of one kind in a report.
+/// Maximum number of bursts reported per guarantee.
 const MAX_BURSTS: usize = 8;
 
-/// A broken promise.
+/// A violation of a guarantee.
 #[derive(Debug)]
 pub struct Violation {
     pub promise: Promise,
@@ -62,7 +63,7 @@ pub struct Violation {
     pub details: String,
 }
 
-/// Where checks put what they find.
+/// The violations collected by the checks.
 #[derive(Debug, Default)]
 pub struct Violations(pub Vec<Violation>);
 
@@ -71,7 +72,7 @@ impl Violations {
         self.0.push(Violation { promise, at, details });
     }
 
-    /// By promise: how often it was broken, and the first example of each burst.
+    /// Formats the number of violations of each guarantee, and the first violation of each burst.
     pub fn report(&self) -> String {
         let mut by_promise: BTreeMap<Promise, Vec<&Violation>> = BTreeMap::new();
         for violation in &self.0 {
@@ -91,7 +92,7 @@ impl Violations {
     }
 }
 
-/// Reads a record entry by entry, and collects the promises that it breaks. It remembers only what it still needs.
+/// Checks a history entry by entry, retaining only the state that later checks need.
 #[derive(Debug, Default)]
 pub struct Checker {
     pub history: History,
@@ -109,7 +110,8 @@ impl Checker {
         self.events.observe(&self.history, at, entry, &mut self.violations);
     }
 
-    /// Checks what can only be known at the end: call it when all faults are over and everything has arrived.
+    /// Runs the end-of-round checks. Call it once all faults are healed and all messages have
+    /// arrived.
     pub fn finish_round(&mut self, at: Time) {
         self.replies.finish_round(&self.delivery, at, &mut self.violations);
         self.delivery.finish_round(&self.history, &mut self.violations);

@@ -1,78 +1,82 @@
-//! What clients sent and received, and what was done to the servers, in the order in which it happened. The checks
-//! read it. It judges nothing, except whether a fault can explain a loss.
+//! The chronological history of client traffic and injected faults.
+//!
+//! The checkers query it to decide whether a fault can explain an anomaly.
 
 use serde_json::Value;
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// Time since the start of the run.
+/// Time since the start of the test.
 pub type Time = Duration;
 
-/// A message was under way for less than this when a fault struck. A guess, generous for slow machines.
+/// Generous upper bound on how long a message can have been in flight when a fault starts.
 const MAX_IN_FLIGHT: Duration = Duration::from_secs(5);
-/// A link survives a silence of 5 s (docs/guides/high-availability.md), and heartbeats may have been late before a pause began.
+/// A link survives pauses shorter than this. It times out after 5 s
+/// (docs/guides/high-availability.md), but heartbeats may already have been late when the pause
+/// began.
 const SHORT_PAUSE: Duration = Duration::from_millis(3500);
-/// docs/guides/high-availability.md: "Ten seconds after it heals, all servers agree again."
+/// Time within which all servers converge after a fault heals (docs/guides/high-availability.md).
 pub const CONVERGENCE_TIME: Duration = Duration::from_secs(10);
 
-/// What can be done to a server.
+/// A kind of fault affecting one server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL, and later a new start.
+    /// SIGKILL, followed by a restart.
     Kill,
-    /// SIGTERM, and later a new start.
+    /// SIGTERM, followed by a restart.
     Drain,
-    /// SIGSTOP for less time than the others wait.
+    /// SIGSTOP for less than the link timeout.
     Pause,
-    /// SIGSTOP for longer than the others wait.
+    /// SIGSTOP for longer than the link timeout.
     Hang,
-    /// It receives nothing from some of the others.
+    /// The server receives no packets from some peers.
     OneWayPartition,
-    /// It and some of the others receive nothing from each other.
+    /// The server and some peers receive no packets from each other.
     Partition,
-    /// It loses some of the packets that it is sent.
+    /// Some of the server's incoming packets are dropped.
     PacketLoss,
-    /// The machine is so busy that the test itself had no processor time, and perhaps no server had any.
+    /// The machine was so busy that the test, and possibly the servers, got no CPU time.
     CpuStarvation,
 }
 
-/// One thing that happened.
+/// An event in the history.
 #[derive(Debug, Clone)]
 pub enum Entry {
-    /// A server accepts clients.
+    /// A server started accepting clients.
     Started { server: usize, addr: String, origin: String },
-    /// A fault begins. It concerns the connections of a server with these others.
+    /// A fault started, affecting the links between `server` and `peers`.
     Fault { fault: Fault, server: usize, peers: Vec<usize> },
-    /// A server that was killed or drained has ended.
+    /// A killed or drained server exited.
     Exited { server: usize },
-    /// The fault of a server is over. After a kill or a drain, the server accepts clients again.
+    /// A server's fault ended. After a kill or drain, the server accepts clients again.
     Healed { server: usize },
-    /// All servers agree, and from now on nobody comes, goes or subscribes.
+    /// All servers converged. For the rest of the round, no client connects, disconnects or
+    /// subscribes.
     Converged,
-    /// A client has a connection.
+    /// A client connected.
     Opened { conn: usize, server: usize },
-    /// It sends a command.
+    /// A client sent a command.
     Sent { conn: usize, command: Value },
-    /// It receives an answer or event.
+    /// A client received a reply or event.
     Received { conn: usize, object: Value },
-    /// Its connection has ended.
+    /// A connection closed.
     Closed { conn: usize, by_client: bool },
 }
 
-/// A connection. Each one is another client to the hub.
+/// A connection. The hub treats each one as a separate client.
 #[derive(Debug)]
 pub struct Conn {
     pub server: usize,
     pub opened: Time,
-    /// Both from the answer to `hello`.
+    /// Set from the reply to `hello`, as is `origin`.
     pub client_id: Option<String>,
     pub origin: String,
-    /// When `closing` came, and what it said.
+    /// The `closing` event and its arrival time.
     pub closing: Option<(Time, Value)>,
     pub closed: Option<Time>,
 }
 
-/// A fault, from its beginning until all servers agree again.
+/// The period affected by a fault, from its start until all servers converge.
 #[derive(Debug)]
 struct Incident {
     fault: Fault,
@@ -83,20 +87,20 @@ struct Incident {
     healed: Option<Time>,
 }
 
-/// A server's present run.
+/// The current incarnation of a server.
 #[derive(Debug)]
 pub struct Incarnation {
     pub addr: String,
     pub origin: String,
 }
 
-/// What all checks need to know of the past.
+/// The state shared by all checkers.
 #[derive(Debug, Default)]
 pub struct History {
     pub conns: HashMap<usize, Conn>,
     pub servers: HashMap<usize, Incarnation>,
     pub converged_at: Option<Time>,
-    /// By origin: when each run started, of this and earlier servers.
+    /// Start time of every incarnation so far, keyed by origin.
     start_times: HashMap<String, Time>,
     incidents: Vec<Incident>,
 }
@@ -153,27 +157,29 @@ impl History {
         }
     }
 
-    /// Forgets connections that have ended and faults that are over. Call it when everything was checked.
+    /// Discards closed connections and healed faults. Call it after the end-of-round checks.
     pub fn finish_round(&mut self) {
         self.conns.retain(|_, conn| conn.closed.is_none());
         self.incidents.retain(|incident| incident.healed.is_none());
         self.converged_at = None;
     }
 
-    /// When a run started.
+    /// Returns the start time of the incarnation with this origin.
     pub fn start_time(&self, origin: &str) -> Option<Time> {
         self.start_times.get(origin).copied()
     }
 
-    /// Whether a message may be lost that was sent at this time on one server, to a subscriber on another that was
-    /// subscribed since then. Even then, the subscriber must learn of it.
+    /// Returns `true` if a fault excuses the loss of a message published on server `from` at time
+    /// `sent`, for a client subscribed on server `to` since `since`. The loss must still be
+    /// detectable.
     pub fn may_lose(&self, from: usize, to: usize, sent: Time, since: Time) -> bool {
         let is_cause = |incident: &Incident| {
             let has_started = match incident.fault {
-                // It delivers everything before it stops. The next run has to find the others first.
+                // A draining server delivers everything before it exits, but its successor must
+                // first discover its peers.
                 Fault::Drain => incident.exited.is_some_and(|exited| exited <= sent),
-                // docs/guides/high-availability.md replaces a link after 5 s of silence, so a shorter one costs nothing. Only a
-                // subscription may be confirmed before this server knows of it.
+                // The link survives a short pause, so nothing is lost unless the subscription was
+                // confirmed before the paused server registered it.
                 Fault::Pause if incident.healed.is_none_or(|healed| healed - incident.started < SHORT_PAUSE) => {
                     incident.started <= since + MAX_IN_FLIGHT && incident.started <= sent + MAX_IN_FLIGHT
                 }
@@ -184,18 +190,19 @@ impl History {
         from != to && self.incidents.iter().any(is_cause)
     }
 
-    /// Whether anything was wrong anywhere since this time.
+    /// Returns `true` if any fault has been in effect since `time`.
     pub fn any_fault_since(&self, time: Time) -> bool {
         self.incidents.iter().any(|incident| self.in_effect(incident, time))
     }
 
-    /// Whether a fault of one of these kinds has troubled a server since this time.
+    /// Returns `true` if one of `faults`, or CPU starvation, has affected `server` since the given
+    /// time.
     pub fn had_fault(&self, server: usize, faults: &[Fault], since: Time) -> bool {
         let is_relevant = |incident: &&Incident| incident.fault == Fault::CpuStarvation || incident.server == server && faults.contains(&incident.fault);
         self.incidents.iter().filter(is_relevant).any(|incident| self.in_effect(incident, since))
     }
 
-    /// When the kill or drain began that ended a client's server.
+    /// Returns the start time of the kill or drain that terminated the client's server.
     pub fn terminated_by(&self, fault: Fault, client: &Conn) -> Option<Time> {
         let mut incidents = self.incidents.iter().filter(|incident| incident.server == client.server && incident.fault == fault);
         incidents
@@ -203,26 +210,27 @@ impl History {
             .map(|incident| incident.started)
     }
 
-    /// Whether a fault of any kind has troubled a server, or two, since this time.
+    /// Returns `true` if any fault has affected traffic between `server` and `peer`, which may be
+    /// equal, since the given time.
     pub fn was_disrupted(&self, server: usize, peer: usize, since: Time) -> bool {
         self.incidents.iter().any(|incident| incident.affects(server, peer) && self.in_effect(incident, since))
     }
 
-    /// Whether a server should know that another one can be reached: nothing has been wrong between them for long
-    /// enough. That the first one is stopping itself does not matter.
+    /// Returns `true` if `server` should consider `peer` reachable, because no recent fault affects
+    /// their link. An ongoing drain of `server` itself is ignored.
     pub fn should_reach(&self, server: usize, peer: usize, at: Time) -> bool {
         let is_own_drain = |incident: &Incident| incident.server == server && incident.fault == Fault::Drain && incident.healed.is_none();
         let mut incidents = self.incidents.iter().filter(|incident| !is_own_drain(incident));
         !incidents.any(|incident| incident.affects(server, peer) && self.in_effect(incident, at))
     }
 
-    /// Whether a server has not been running for so long that all others must know it.
+    /// Returns `true` if `server` has been down long enough for all peers to have detected it.
     pub fn is_known_dead(&self, server: usize, at: Time) -> bool {
         let is_down = |incident: &Incident| matches!(incident.fault, Fault::Kill | Fault::Drain) && incident.healed.is_none();
         self.incidents.iter().any(|incident| incident.server == server && is_down(incident) && incident.started + CONVERGENCE_TIME * 2 < at)
     }
 
-    /// Whether a trouble was not over at this time.
+    /// Returns `true` if the effects of `incident` had not ended by `time`.
     fn in_effect(&self, incident: &Incident, time: Time) -> bool {
         let end = incident.healed.map(|healed| self.converged_at.unwrap_or(Time::MAX).min(healed + CONVERGENCE_TIME));
         end.is_none_or(|end| time < end)
@@ -235,7 +243,7 @@ impl Incident {
             return true;
         }
         if server == peer {
-            // A server that cannot reach others still serves its own clients.
+            // A partitioned server still serves its own clients.
             return self.server == server && !matches!(self.fault, Fault::OneWayPartition | Fault::Partition | Fault::PacketLoss);
         }
         let affects_link = |a, b| self.server == a && self.peers.contains(&b);

@@ -1,4 +1,5 @@
-//! Shows that the checker finds each kind of broken promise, in records written by hand, and nothing in good ones.
+//! Tests of the checker: it must detect every kind of violation in handwritten histories, and none
+//! in valid ones.
 
 use crate::lists::{differences, View};
 use crate::promises::{self, Checker, Promise};
@@ -20,8 +21,10 @@ open 2 1
 2 < {"re":2,"ok":{"channels":["$sys.*.*"]}}
 "#;
 
-/// Records that break a promise. `say N SEQ` is a publish of client 1 with its answer, and `hear C N SEQ` what client C
-/// receives of it. `wait S` lets seconds pass.
+/// Histories that violate a guarantee.
+///
+/// `publish N SEQ` is a publish by client 1 with its reply, `deliver C N SEQ` is its delivery to
+/// client C, and `wait S` advances time by S seconds.
 const INVALID: &[(Promise, &str)] = &[
     (promises::ONE_ANSWER, r#"1 > {"op":"ping","id":9}"#),
     (promises::ONE_ANSWER, "1 > {\"op\":\"ping\",\"id\":9}\n1 < {\"re\":9,\"ok\":{}}\n1 < {\"re\":9,\"ok\":{}}"),
@@ -105,10 +108,10 @@ const INVALID: &[(Promise, &str)] = &[
     (promises::CLOSED_ONCE, "system 2 closed 4 u1\nsystem 2 closed 5 u1"),
 ];
 
-/// Records that break nothing.
+/// Histories without violations.
 const VALID: &[&str] = &[
     "say 5 1\nhear 2 5 1\nsay 6 2\nhear 2 6 2\ncalm\nsay 7 3\nhear 2 7 3",
-    // The loss shows as a gap, or as a notice.
+    // The loss is detectable from a jump in `seq`, or from a notice.
     "say 5 1\nhear 2 5 1\nfault Apart 0\nsay 6 2\nhealed 0\nsay 7 3\nhear 2 7 3",
     "fault Kill 0\nsay 5 1\ngone 0\nhealed 0\n2 < {\"event\":\"notice\",\"code\":\"gap\"}",
     "fault Kill 1\nend 2\nsay 5 1\ngone 1\nhealed 1",
@@ -182,7 +185,7 @@ fn every_violation_is_detected() {
         assert!(is_detected, "{promise:?} is broken by\n{lines}\nand the checker found {:?}", checker.violations);
         covered.insert(*promise);
     }
-    // The next test is about the lists.
+    // Covered by `diverging_lists_are_detected`.
     covered.insert(promises::AGREE);
     let uncovered: Vec<&Promise> = promises::ALL.iter().filter(|promise| !covered.contains(promise)).collect();
     assert!(uncovered.is_empty(), "no record breaks {uncovered:?}");
@@ -219,7 +222,8 @@ fn diverging_lists_are_detected() {
     }
 }
 
-/// If this fails, a promise has changed: see whether its check still fits, and quote the new sentence.
+/// If this fails, a guarantee was reworded or changed. Verify that its check still applies, and
+/// update the quotation.
 #[test]
 fn quotations_match_documentation() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");

@@ -1,4 +1,4 @@
-//! MQTT and NATS clients that send nonsense, or hoard.
+//! MQTT and NATS clients that send malformed input or hoard resources.
 
 use super::{run_attack, MEMORY_SLACK};
 use hubbub_tests::brokers::{packet, text, Connect, Nats};
@@ -6,7 +6,7 @@ use hubbub_tests::{noise, Hub, Socket};
 
 const PORTS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];
 
-/// Packets, and the reason code with which each ends the connection.
+/// Malformed packets, each with the reason code of the resulting `DISCONNECT`.
 const MALFORMED_MQTT: &[(&[u8], u8)] = &[
     (b"\x30\xff\xff\xff\x7f", 0x95),
     (b"\x30\xff\xff\xff\xff\x01", 0x81),
@@ -40,7 +40,8 @@ const MALFORMED_MQTT: &[(&[u8], u8)] = &[
     (b"\xe0\x07\0\x05\x11\0\0\0\x01", 0x82),
 ];
 
-/// Lines, and how the error begins. Without one, the connection is closed silently.
+/// Malformed input, each with the expected error prefix. `None` means that the connection closes
+/// without an error.
 const MALFORMED_NATS: &[(&[u8], Option<&str>)] = &[
     (b"PUB a -1\r\n", None),
     (b"PUB a 99999999999999999999\r\n", None),

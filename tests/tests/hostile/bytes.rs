@@ -1,13 +1,13 @@
-//! Bytes that no client should send: endless lines, lengths that are never honoured, deep and wide
-//! JSON, noise.
+//! Malformed input: unterminated lines, false length prefixes, deep and wide JSON, and random
+//! bytes.
 
 use crate::{run_attack, MEMORY_SLACK};
 use hubbub_tests::wire::frame;
 use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
 use std::time::{Duration, Instant};
 
-/// Writes until the hub has closed, and returns all that the hub said. Writing and reading go on
-/// at once, as the hub may close while there is still something under way.
+/// Sends `chunk` up to `count` times, stopping when the hub closes the connection, and returns all
+/// of the hub's output.
 fn flood(mut socket: Socket, chunk: &[u8], count: usize) -> String {
     for _ in 0..count {
         if socket.try_send(chunk).is_err() {
@@ -35,7 +35,7 @@ fn declared_frame_length_is_not_preallocated() {
     crate::raise_descriptor_limit();
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
-        // 400 × 1 MiB, if it were believed.
+        // Preallocating these frames would take 400 MiB.
         let sockets: Vec<Socket> = (0..400)
             .map(|_| {
                 let mut socket = hub.socket();
@@ -122,7 +122,7 @@ fn malformed_json_is_rejected_without_disconnecting() {
 fn random_input_never_hangs_connection() {
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
-        // A small generator with a fixed start: the same noise each time.
+        // Xorshift with a fixed seed, so that the input is reproducible.
         let mut state = 0x9e37_79b9_7f4a_7c15u64;
         let mut next = || {
             state ^= state << 13;
@@ -141,7 +141,7 @@ fn random_input_never_hangs_connection() {
             let mut socket = hub.socket();
             let _ = socket.try_send(&noise);
             let _ = socket.stream().shutdown(std::net::Shutdown::Write);
-            socket.read_to_end(); // ends, or the test does
+            socket.read_to_end(); // fails the test unless the hub closes the connection
         }
     });
     wait::until("all other clients to be removed", || (hub.stat("clients") == 1).then_some(()));
@@ -174,7 +174,7 @@ fn connection_without_first_command_times_out() {
     let hub = hub::builder().args(["--idle-timeout", "1s"]).start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let silent: Vec<Socket> = (0..20).map(|_| hub.socket()).collect();
-        // A byte now and then is no command either.
+        // Trickling bytes that never complete a command does not reset the timeout.
         let started = Instant::now();
         let mut trickling = hub.socket();
         trickling.stream().set_read_timeout(Some(Duration::from_millis(100))).unwrap();
@@ -198,7 +198,7 @@ fn connection_without_first_command_times_out() {
         quiet.call("subscribe ops").ok();
         let mut late = hub.client(Encoding::Frame);
         late.call("ping").ok();
-        // Whoever has said one command may listen for ever: look again after twice the limit.
+        // After its first command, a client may stay idle indefinitely. Wait for twice the timeout.
         assert_eq!(quiet.socket().line_within(Duration::from_millis(2200)), None);
         late.call("publish ops hi").ok();
         assert_eq!(quiet.event().get("data"), "hi");

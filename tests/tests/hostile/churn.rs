@@ -1,10 +1,10 @@
-//! Nothing grows with time: after many have come and gone, memory, descriptors, threads and the
-//! entries of every table are what they were.
+//! Leak checks: after heavy client churn, memory, descriptors, threads and table sizes return to
+//! their baseline.
 
 use crate::raise_descriptor_limit;
 use hubbub_tests::{hub, wait, Client, Encoding, Hub};
 
-/// Clients come, do everything that leaves a trace, and go.
+/// Connects a few clients, creates every kind of per-client state, and disconnects them.
 fn round(hub: &Hub, n: usize) {
     let mut clients: Vec<Client> = Encoding::ALL.iter().map(|e| hub.client(*e)).collect();
     for (c, client) in clients.iter_mut().enumerate() {
@@ -33,14 +33,15 @@ fn resources_return_to_baseline_after_churn() {
     let mut settled = |description: &str| {
         wait::until(description, || (hub.stat("clients") == 1).then_some(()));
         let stats = |key| hub.stat(key);
-        // One more or less: the connection that asks may still be there.
+        // Allow one extra descriptor, since the connection that fetched the stats may still be
+        // open.
         let descriptors = wait::until("descriptors to be closed", || {
             Some(hub.process().descriptors()).filter(|n| baseline.is_none_or(|b: usize| *n <= b + 1))
         });
         baseline.get_or_insert(descriptors);
         [stats("subscriptions"), stats("patterns"), stats("requests_open")]
     };
-    // A server that has just started may still open what it keeps.
+    // Warm up first: a newly started server may still be opening long-lived descriptors.
     round(&hub, 1_800);
     let initial = settled("the first clients to go");
     for n in 0..600 {
@@ -57,7 +58,8 @@ fn resources_return_to_baseline_after_churn() {
     assert_eq!(second, initial);
     // The blocking pool starts threads on demand and stops idle ones.
     wait::until("additional threads to exit", || (hub.process().threads() <= threads).then_some(()));
-    // The list of the closed grows to 10,000 entries by design: 3,600 more of them, at 1 KiB each.
+    // The closed-client list grows to 10,000 entries by design. Allow 1 KiB for each of the 3,600
+    // new ones.
     let growth = hub.process().rss().saturating_sub(rss_first);
     assert!(growth < (3_600 << 10) + (4 << 20), "grew by {} KiB", growth >> 10);
     assert!(hub.stat("channels") <= 500);
@@ -65,7 +67,7 @@ fn resources_return_to_baseline_after_churn() {
 
 #[test]
 fn closed_client_list_is_bounded() {
-    // A reply is cut at a part of the queue; here it is to be whole.
+    // Replies are truncated to a fraction of the queue limit, so raise it to get the whole list.
     let hub = Hub::with(["--max-queue", "64MiB"]);
     let mut watcher = hub.client(Encoding::Json);
     for batch in 0..11 {

@@ -1,11 +1,11 @@
-//! Heavy requests: whoever has the hub compute as much as it lets does not get in the way of others.
+//! CPU-heavy requests must not delay other clients.
 
 use crate::{run_attack, MEMORY_SLACK};
 use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
 use serde_json::json;
 use std::time::Instant;
 
-/// The most that a client may ask for: the Fibonacci number of 1,000,000.
+/// The most expensive request allowed: the 1,000,000th Fibonacci number.
 const HEAVY: &str =
     "{\"op\":\"request\",\"id\":\"x\",\"service\":\"fibonacci\",\"data\":1000000,\"timeout_ms\":3600000}\n";
 
@@ -53,7 +53,8 @@ fn heavy_request_flood_leaves_capacity_for_others() {
         let mut flood = hub.socket();
         let started = Instant::now();
         flood.send(HEAVY.repeat(11_000));
-        // Half of the places, and no more; what is done meanwhile makes room for few.
+        // One caller may fill only half of the slots. Requests that complete meanwhile free a few
+        // more.
         let rejected =
             (0..11_000 - 8_500).filter(|_| flood.expect_line().contains(r#""code":"too-many""#)).count();
         assert!(rejected > 2_200, "{rejected} were refused");
@@ -67,7 +68,7 @@ fn heavy_request_flood_leaves_capacity_for_others() {
 fn connections_from_one_host_share_request_quota() {
     crate::raise_descriptor_limit();
     let hub = hub::builder().args(["--workers", "1", "--legacy", "blob=127.0.0.1:0"]).start();
-    // Each of these connections has buffers, and a request in the ledger.
+    // Each connection holds buffers and a pending request.
     let bound = MEMORY_SLACK + (64 << 20);
     run_attack(&hub, bound, |hub| {
         let flood: Vec<Socket> = (0..4_500)

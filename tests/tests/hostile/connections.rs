@@ -1,4 +1,4 @@
-//! Connections as a weapon: floods, resets, more than the hub takes, and peers that vanish.
+//! Connection floods, resets, the client limit, and dead TCP peers.
 
 use crate::{run_attack, raise_descriptor_limit, MEMORY_SLACK};
 use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
@@ -12,7 +12,7 @@ fn connection_flood_is_survived() {
             for _ in 0..4 {
                 scope.spawn(|| {
                     for _ in 0..500 {
-                        // A local port may be missing for a moment; the flood goes on.
+                        // Ignore errors: ephemeral ports may run out briefly.
                         drop(Socket::try_connect(hub.addr()));
                     }
                 });
@@ -20,7 +20,7 @@ fn connection_flood_is_survived() {
         });
         wait::until("the flood to be over", || (hub.stat("clients") <= 3).then_some(()));
     });
-    // Ten lines a second, and not one for each.
+    // Logging is limited to ten lines per second, rather than one per connection.
     let logged = hub.log().len();
     assert!(logged < 100_000, "{logged} bytes were logged");
 }
@@ -101,7 +101,7 @@ fn tcp_keepalive_is_enabled() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Json);
     client.call("ping").ok();
-    // Nobody can pull a cable here; that the timer runs, and how long, stands in /proc/net/tcp.
+    // A dead peer cannot be simulated here, so inspect the keepalive timer in /proc/net/tcp.
     let local = hex(hub.addr());
     let remote = hex(client.socket().local_addr());
     let keepalive = wait::until("the connection's keep-alive timer", || {
@@ -115,7 +115,7 @@ fn tcp_keepalive_is_enabled() {
     assert!(seconds <= 60, "a silent peer is first asked after {seconds} s");
 }
 
-/// An address as /proc/net/tcp writes it.
+/// Formats an address as in /proc/net/tcp.
 fn hex(addr: std::net::SocketAddr) -> String {
     let std::net::IpAddr::V4(ip) = addr.ip() else { panic!("{addr} is not IPv4") };
     format!("{:08X}:{:04X}", u32::from_le_bytes(ip.octets()), addr.port())

@@ -1,4 +1,4 @@
-//! Running out of file descriptors and of disk.
+//! Exhaustion of file descriptors and disk space.
 
 use crate::{run_attack, raise_descriptor_limit, MEMORY_SLACK};
 use hubbub_tests::prerequisite::Tmpfs;
@@ -21,7 +21,7 @@ fn client_limit_reserves_descriptors_for_server() {
             }
             held.push(socket);
         };
-        // 128 less 64, less the two of the canary.
+        // 128 descriptors, minus 64 reserved, minus the canary's two connections.
         assert_eq!(held.len(), 62);
         assert!(rejection.contains("too-many") && rejection.contains("64"), "{rejection}");
         held.pop();
@@ -36,13 +36,13 @@ fn client_limit_reserves_descriptors_for_server() {
 #[test]
 fn descriptor_exhaustion_does_not_spin_accept_loop() {
     raise_descriptor_limit();
-    // More clients are allowed than there are descriptors for.
+    // The client limit exceeds the descriptor limit.
     let hub = hub::builder().descriptor_limit(80).args(["--max-clients", "10000"]).start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut flood: Vec<Socket> = (0..200).map(|_| hub.socket()).collect();
         wait::until("all descriptors to be taken", || (hub.process().descriptors() >= 78).then_some(()));
         let before = hub.process().cpu_time();
-        std::thread::sleep(Duration::from_secs(2)); // what is measured is time
+        std::thread::sleep(Duration::from_secs(2)); // the measurement interval
         let used = hub.process().cpu_time() - before;
         assert!(used < Duration::from_millis(500), "the accept loop used {used:?} in 2 s");
         flood.clear();

@@ -1,5 +1,5 @@
-//! Much out of little: subscriptions, channels, names, services and requests without number, and
-//! messages that multiply.
+//! Amplification attacks: huge numbers of subscriptions, channels and requests, and wide fan-out.
+//! Also covers look-alike names and token guessing.
 
 use crate::{run_attack, raise_descriptor_limit, MEMORY_SLACK};
 use hubbub_tests::{hub, wait, Client, Encoding, Hub};
@@ -9,7 +9,7 @@ use std::time::Duration;
 #[test]
 fn many_wildcard_subscriptions_do_not_slow_publishing() {
     let hub = Hub::with(["--max-subscriptions", "1000"]);
-    // 100 clients with 1,000 patterns: at most 1 KiB each.
+    // 100 clients with 1,000 patterns each, at no more than 1 KiB per pattern.
     run_attack(&hub, MEMORY_SLACK + (100_000 << 10), |hub| {
         let mut clients: Vec<Client> = Vec::new();
         for c in 0..100 {
@@ -38,7 +38,7 @@ fn many_wildcard_subscriptions_do_not_slow_publishing() {
 fn overlapping_patterns_deliver_one_copy() {
     let hub = Hub::start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
-        // 2^10 patterns cover one channel of ten tokens.
+        // 1,000 of the 2^10 patterns that match a ten-token channel.
         let channel = ["a"; 10].join(".");
         let patterns: Vec<String> = (0..1000)
             .map(|bits: u32| {
@@ -77,7 +77,7 @@ fn channel_flood_evicts_only_idle_channels() {
         assert!(owner.call("topic kept.by.name").ok().contains("with a topic"));
         owner.call("publish kept.by.reader hi").ok();
         assert_eq!(owner.event().get("seq"), 1);
-        // Channels that are held, by name or by a reader, are refused at the limit.
+        // Explicitly created channels cannot be evicted, so creating more fails at the limit.
         let rejected = (0..2_000)
             .map(|n| flood.call(&format!("create held.{n}")))
             .find(|r| r.lines().last().unwrap().starts_with("error"));
@@ -104,7 +104,7 @@ fn request_flood_is_rejected_at_limit() {
         }
         let open = hub.stat("requests_open");
         assert!((100..=1_100).contains(&open), "{open} requests of 1 kB wait within 1 MiB");
-        // Its neighbour has room of its own.
+        // Other clients have their own quota.
         hub.client(Encoding::Json).call("request echo hi").ok();
         drop(provider);
         for _ in 1_900..3_000 {

@@ -1,5 +1,5 @@
-//! The same for the listeners of older systems: noise, claims that are not honoured, drips, resets, and more clients than
-//! there is room for. The canary sings on the client port.
+//! Attacks on the legacy listeners: random bytes, false length prefixes, trickled input, resets and
+//! too many clients. The canary runs on the client port.
 
 use crate::{run_attack, MEMORY_SLACK};
 use hubbub_tests::{hub, noise, wait, Hub, Socket};
@@ -24,7 +24,7 @@ fn random_input_affects_only_its_own_connection() {
                 socket.shutdown_write();
                 socket.read_to_end();
             }
-            // The first byte makes it frames, and the rest nothing that is known.
+            // The first byte selects length-prefixed framing, and the body is garbage.
             let mut socket = hub.socket();
             let mut frame = b"\0\0\0\x40{\"name\":\"open-req\",\"data\":".to_vec();
             frame.extend(noise(round, 200));
@@ -60,7 +60,7 @@ fn trickled_input_does_not_reset_idle_timeout() {
     let hub = with_legacy(&["--idle-timeout", "2s"]);
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut trickling = hub.legacy("blob");
-        // A byte now and then, and never a whole request.
+        // Send single bytes that never complete a request.
         wait::until("the connection to be closed", || trickling.try_send("[").err());
         assert_eq!(hub.legacy("points").read_to_end().len(), 81);
     });
@@ -74,7 +74,7 @@ fn reset_storm_leaks_no_clients() {
         for _ in 0..300 {
             PROTOCOLS.iter().for_each(|protocol| hub.legacy(protocol).reset());
         }
-        // Only the canary and whoever asks are left.
+        // Only the canary and the client that fetches the stats remain.
         wait::until("the clients to be gone", || (hub.stat("clients") <= 3).then_some(()));
     });
 }

@@ -1,13 +1,14 @@
-//! Somebody who guesses passwords.
+//! Password guessing.
 
 use super::{run_attack, MEMORY_SLACK};
 use hubbub_tests::{Encoding, Hub};
 
-/// How many guesses come on one connection, and on how many.
+/// Number of guesses per connection.
 const GUESSES: usize = 1_000;
 const CONNECTIONS: usize = 50;
 
-/// Checking a password takes 19 MiB. The allocator keeps some of that for the worker's thread.
+/// Memory allowed for password hashing. One verification takes 19 MiB, and the allocator retains
+/// some of it per worker thread.
 const HASHING_MEMORY: u64 = 96 << 20;
 
 #[test]
@@ -34,7 +35,7 @@ fn password_guessing_is_throttled_without_affecting_others() {
     });
     let login = "login ann horse battery staple";
     assert!(hub.log().len() < 1 << 20, "failed logins must not flood the log");
-    // From everywhere else, she logs in as always.
+    // The account can still log in from another address.
     if let Some(mut elsewhere) = hub.remote_client(Encoding::Text, "elsewhere") {
         elsewhere.call(login).ok();
     }

@@ -1,8 +1,9 @@
-//! Clients that mean harm, or do harm without meaning it. Each test shows the same three things:
-//! the attack is refused by name, a canary beside it loses nothing and never waits long, and the
-//! hub's memory stays bounded.
+//! Malicious and misbehaving clients.
+//!
+//! The tests check that an attack is rejected with a specific error, that a well-behaved canary
+//! client sees no loss or long delay, and that the hub's memory stays bounded.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
 mod brokers;
 mod bytes;
@@ -21,12 +22,12 @@ mod stalls;
 use hubbub_tests::process::raise_descriptor_limit;
 use hubbub_tests::{wait, Canary, Hub};
 
-/// What the hub may grow by in an attack whose own bound is smaller: buffers, tables, and what the
-/// allocator keeps. A debug build with nothing in it occupies 10 to 20 MiB.
+/// Memory growth allowed in any attack, in bytes, for buffers, tables and allocator overhead. An
+/// idle debug build occupies 10 to 20 MiB.
 const MEMORY_SLACK: u64 = 32 << 20;
 
-/// Runs an attack on a hub and shows that the canary beside it was not harmed, that the hub has not
-/// grown by more than `bound` bytes at any time, and that it serves newcomers afterwards.
+/// Runs `attack`, then asserts that the canary was unaffected, that peak memory grew by at most
+/// `bound` bytes, and that the hub still serves new clients.
 fn run_attack<T>(hub: &Hub, bound: u64, attack: impl FnOnce(&Hub) -> T) -> T {
     let canary = Canary::start(hub);
     let before = hub.process().rss();

@@ -1,5 +1,7 @@
-//! Memory has one limit for the whole server, whatever clients make it keep. Those who take much are refused more,
-//! others find room, and everything is free again when the clients have gone.
+//! The server-wide memory limit.
+//!
+//! Heavy consumers are denied further memory, other clients still have capacity, and the memory is
+//! released when its clients disconnect.
 
 use crate::{raise_descriptor_limit, MEMORY_SLACK};
 use hubbub_tests::{hub, wait, Canary, Client, Encoding, Hub};
@@ -7,10 +9,11 @@ use serde_json::{json, Value};
 
 const LIMIT: u64 = 192 << 20;
 
-/// Clients that make the hub keep as much as it lets them, each in another way. Returns how often they were refused.
+/// An attack that makes the hub retain as much memory as possible. Returns its clients and the
+/// number of rejections.
 type Hog = fn(&Hub, usize) -> (Vec<Client>, usize);
 
-/// Sends commands, and returns how many were refused. The hub may also close the connection, and says why.
+/// Sends `commands` and returns the number of rejections, counting a `closing` event as one.
 fn count_rejections(client: &mut Client, commands: impl IntoIterator<Item = Value>) -> usize {
     let mut rejections = 0;
     for command in commands {
@@ -57,7 +60,7 @@ fn services(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     (hogs.collect(), rejections)
 }
 
-/// Readers that stop reading.
+/// Subscribers that stop reading.
 fn queues(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut hogs: Vec<Client> = (0..40).map(|_| hub.client(Encoding::Json)).collect();
     for (c, hog) in hogs.iter_mut().enumerate() {
@@ -70,7 +73,7 @@ fn queues(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     (hogs, rejections)
 }
 
-/// Frames without an end.
+/// Incomplete frames.
 fn frames(hub: &Hub, _: usize) -> (Vec<Client>, usize) {
     let start = [&[0, 15, 255, 255][..], &vec![b' '; 900_000]].concat();
     let hogs = (0..100).map(|_| {
@@ -97,7 +100,7 @@ fn requests(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     (hogs, rejections)
 }
 
-/// Channels with a history, and patterns that cover them all.
+/// Channels with history, and patterns that match all of them.
 fn channels(hub: &Hub, round: usize) -> (Vec<Client>, usize) {
     let mut reader = hub.client(Encoding::Json);
     let token = |bits: usize, t: usize| if bits >> t & 1 == 1 { "*." } else { "a." };
@@ -143,7 +146,7 @@ fn combined_load_respects_memory_limit_and_is_released() {
     let peak = hub.process().peak_rss();
     assert!(peak < LIMIT, "the hub took {} MiB", peak >> 20);
     assert!(rejections > 0);
-    // Somebody who needs little finds room.
+    // A client with modest needs is still served.
     let mut other = hub.client(Encoding::Json);
     other.call("subscribe a.b c.> d").ok();
     other.call("create kept by somebody").ok();

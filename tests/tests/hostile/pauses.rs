@@ -1,4 +1,4 @@
-//! Processes that stand still: the hub for a while, or for ever.
+//! A server process that is suspended or killed.
 
 use hubbub_tests::{hub, wait, Encoding, Hub};
 use std::time::Duration;

@@ -1,12 +1,12 @@
-//! Readers that stop: what waits for them is bounded, they are cut with a reason, and nobody else
-//! notices.
+//! Slow consumers: their queues are bounded, they are disconnected with a reason, and other clients
+//! are unaffected.
 
 use crate::{run_attack, raise_descriptor_limit, MEMORY_SLACK};
 use hubbub_tests::{hub, wait, Encoding, Hub, Socket};
 use serde_json::{json, Value};
 use std::time::{Duration, Instant};
 
-/// A client that subscribes, and then reads nothing more.
+/// Returns a client that has subscribed to `pattern` and has a small receive buffer.
 fn stalled_subscriber(hub: &Hub, pattern: &str) -> Socket {
     let mut socket = hub.socket();
     socket.shrink_receive_buffer();
@@ -39,7 +39,8 @@ fn stalled_reader_is_disconnected_at_queue_limit() {
         let rows = closed.json()["clients"].as_array().unwrap().clone();
         let is_slow_consumer = |row: &Value| row["reason"].as_str().is_some_and(|r| r.contains("slow-consumer"));
         assert_eq!(rows.iter().filter(|row| is_slow_consumer(row)).count(), 1, "{rows:?}");
-        // It reads again: what it gets is without a hole, and then the reason.
+        // When it resumes reading, the client receives a gapless sequence followed by the close
+        // reason.
         let lines = slow.read_lines_to_end();
         let last: Value = serde_json::from_str(lines.last().unwrap()).unwrap();
         assert_eq!((&last["event"], &last["code"]), (&json!("closing"), &json!("slow-consumer")), "{last}");
@@ -57,7 +58,7 @@ fn stalled_reader_is_disconnected_after_stall_timeout() {
         let slow = stalled_subscriber(hub, "flood");
         let mut writer = hub.client(Encoding::Json);
         let payload = "x".repeat(50_000);
-        // More than the kernel takes, less than the queue's limit.
+        // More than the kernel buffers, but less than the queue limit.
         for _ in 0..120 {
             writer.call(&format!("publish flood {payload}")).ok();
         }
@@ -77,7 +78,8 @@ fn slow_reader_making_progress_stays_connected() {
     for _ in 0..150 {
         writer.call(&format!("publish flood {payload}")).ok();
     }
-    // 3 MB in about 5 s: longer than the limit, and never still for as long.
+    // Read 3 MB in about 5 s: longer than the stall timeout overall, but without any pause that
+    // long.
     for n in 1..=150 {
         let message: Value = serde_json::from_str(&slow.expect_line()).unwrap();
         assert_eq!(message["seq"], n);
@@ -113,10 +115,11 @@ fn stalled_readers_stay_within_total_queue_limits() {
 #[test]
 fn pipelined_large_replies_do_not_delay_others() {
     raise_descriptor_limit();
-    // What is asked for waits until the client reads, so it is the time that cuts.
+    // Commands wait until the client reads its replies, so the stall timeout is what disconnects
+    // it.
     let hub = hub::builder().args(["--stall-timeout", "2s"]).start();
     let _clients: Vec<_> = (0..900).map(|n| hub.named(Encoding::Json, &format!("somebody-{n}"))).collect();
-    // 72 KB of questions, about 350 MB of answers.
+    // 72 KB of commands, about 350 MB of replies.
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut greedy = hub.socket();
         greedy.send("clients all\n".repeat(6_000));
@@ -145,7 +148,8 @@ fn client_ignoring_replies_is_disconnected() {
             socket.stream().set_write_timeout(Some(Duration::from_millis(300))).unwrap();
             let batch = line.repeat(1 + 20_000 / line.len());
             let deadline = Instant::now() + Duration::from_secs(25);
-            // A hub may also stop to read from who does not read; then it is the time that cuts.
+            // The hub may stop reading from this client instead, in which case the stall timeout
+            // applies.
             while hub.stat("slow_consumers") == before {
                 assert!(Instant::now() < deadline, "{command}: never cut");
                 let _ = socket.try_send(&batch);

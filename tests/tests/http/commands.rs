@@ -1,4 +1,4 @@
-//! The hub's commands as requests.
+//! Hub commands over HTTP (`/v1/<command>`).
 
 use hubbub_tests::http::request_on;
 use hubbub_tests::{Encoding, Hub};

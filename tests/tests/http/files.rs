@@ -1,10 +1,10 @@
-//! Files that are sent with messages.
+//! File attachments.
 
 use hubbub_tests::http::{request_on, head};
 use hubbub_tests::Hub;
 use serde_json::json;
 
-/// What is at the address of a file, and the head of the response.
+/// Downloads the attachment at `url`, and returns the response head and body.
 fn download(hub: &Hub, url: &str) -> (String, Vec<u8>) {
     let path = &url[url.find("/file/").expect("an address of the hub")..];
     let mut socket = hub.socket();

@@ -1,4 +1,4 @@
-//! HTTP/1.1 itself: framing, persistent connections, `HEAD` and content codings.
+//! HTTP/1.1 framing, persistent connections, `HEAD` and content codings.
 
 use hubbub_tests::http::{self, request_on, head};
 use hubbub_tests::{Encoding, Hub, Socket};
@@ -22,7 +22,8 @@ fn ambiguous_request_is_rejected_and_closes_connection() {
     }
     assert_eq!(hub.stat("messages_in"), 0);
 
-    // A proxy that goes by the length would take the second request for a part of the first one's body.
+    // Request smuggling: a proxy that trusts `Content-Length` sees the second request as part of
+    // the first one's body.
     let mut socket = hub.socket();
     let smuggled = "0\r\n\r\nGET /v1/health HTTP/1.1\r\nHost: localhost\r\n\r\n";
     let headers =
@@ -68,12 +69,12 @@ fn polls_and_downloads_keep_connection_alive() {
     let (text, content) = ("t".repeat(30_000), "c".repeat(600_000));
     let published = hub.http("PUT /files", &[], &content).ok();
     let name = published["attachment"]["url"].as_str().expect("a url").rsplit('/').next().expect("a name");
-    // More than the buffers of a stream hold.
+    // Publish more than a stream's buffers can hold.
     for _ in 0..20 {
         hub.http("POST /ops", &[], &text).ok();
     }
 
-    // The second round is that of a proxy.
+    // The second round simulates a proxy.
     let mut socket = hub.socket();
     for (round, header) in ["Accept: */*", "X-Forwarded-For: 192.0.2.1"].into_iter().enumerate() {
         let get = |path: &str| format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n");
@@ -85,7 +86,7 @@ fn polls_and_downloads_keep_connection_alive() {
         assert_eq!(read_chunked(&mut socket), "");
         assert_eq!([0; 2].map(|_| http::read(&mut socket).status), [404, 200]);
 
-        // A poll leaves no subscription.
+        // The poll must not leave a subscription behind.
         assert_eq!(request_on(&mut socket, "POST /ops", &[header], &text).ok()["message"], text);
     }
 }

@@ -1,4 +1,4 @@
-//! HTTP: requests, streams and WebSockets, as the clients of ntfy, browsers and curl send them.
+//! HTTP requests, streams and WebSockets, as used by ntfy clients, browsers and curl.
 
 mod commands;
 mod files;

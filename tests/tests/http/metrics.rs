@@ -1,4 +1,4 @@
-//! `/metrics`.
+//! The Prometheus endpoint, `/metrics`.
 
 use hubbub_tests::{Encoding, Hub};
 
@@ -17,7 +17,7 @@ fn protocols_logins_queues_and_commits_are_counted() {
             .lines()
             .find_map(|line| line.strip_prefix("hubbub_")?.strip_prefix(series)?.trim().parse().ok())
     };
-    // A scrape may miss the publisher while that closes.
+    // A scrape can miss the publisher's counters while its connection is closing.
     let metrics = hubbub_tests::wait::until("the publish to be counted", || {
         let metrics = hub.http("GET /metrics", &[], "").body;
         let received = value(&metrics, r#"protocol_messages_received_total{protocol="http"}"#);

@@ -1,5 +1,5 @@
-//! What a web page can make a visitor's browser send to a hub on the same machine. None of it may read or change
-//! anything.
+//! Browsers and reverse proxies. In particular, a cross-origin page must not be able to read or
+//! change anything on a hub on the visitor's machine.
 
 use hubbub_shared::Encoding;
 use hubbub_tests::wire::frame;
@@ -15,7 +15,7 @@ fn cross_origin_requests_are_rejected() {
         &["Origin: null"],
         &["Sec-Fetch-Site: cross-site"],
         &["Host: evil.example:7411"],
-        // There are no accounts here, so this proves nothing.
+        // The hub has no accounts, so this token authenticates nothing.
         &["Origin: http://evil.example", "Authorization: Bearer tk_guess"],
     ];
     for headers in cross_origin {
@@ -73,7 +73,7 @@ fn request_split_across_reads_is_parsed() {
     for split in [1, 4, 5, 9, 17, 19, 22, request.len() - 1] {
         let mut socket = hub.socket();
         socket.send(&request[..split]);
-        // The hub has read this piece when it has answered somebody who spoke later.
+        // A round trip on another connection ensures that the hub has read the first half.
         hub.client(Encoding::Json).call("ping").ok();
         socket.send(&request[split..]);
         assert_eq!(hubbub_tests::http::read(&mut socket).ok()["message"], "hi", "cut at {split}");
@@ -139,7 +139,7 @@ fn login_throttling_uses_forwarded_address() {
     fastrand::seed(1);
     let publish_from = |ip: &str, secret: &str| {
         let login = format!("Authorization: Basic {secret}");
-        // What a visitor has made up comes first.
+        // Values forged by the client precede the one that the proxy appends.
         let forwarded = [
             &*format!("X-Forwarded-For: {}", fastrand::u32(..)),
             &format!("X-Forwarded-For: 10.9.9.9, {ip}"),

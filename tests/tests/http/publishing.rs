@@ -1,4 +1,4 @@
-//! Publishing by request, and what everybody else sees of it.
+//! Publishing over HTTP, and how the messages appear to subscribers.
 
 use hubbub_tests::http::{request_on, read};
 use hubbub_tests::{Encoding, Hub};
@@ -19,7 +19,7 @@ fn publish_reaches_every_kind_of_subscriber() {
     assert_eq!((&reply["title"], &reply["priority"]), (&json!("db1"), &json!(4)));
     assert_eq!((&reply["tags"], &reply["message"]), (&json!(["warning", "disk"]), &json!("disk full")));
     assert!(text_client.line().ends_with(": db1: disk full"));
-    // Where nobody has an account, a name needs no password. (This is `curl -u backup:`.)
+    // Without accounts, a user name needs no password (`curl -u backup:`).
     hub.http("PUT /ops", &["Authorization: Basic YmFja3VwOg=="], "done").ok();
     assert_eq!(text_client.line(), "[ops] backup: done");
     let mut keep_alive = hub.socket();
@@ -57,7 +57,7 @@ fn message_comes_from_body_header_query_or_json() {
     ] {
         assert_eq!(hub.http(request_line, headers, body).ok()["message"], expected, "{request_line}");
     }
-    // Some libraries send some fields in headers, and some in JSON.
+    // Some libraries split the fields between headers and the JSON body.
     let both = hub.http("POST /", &["X-Priority: 5", "X-Title: no"], r#"{"topic":"a","title":"yes"}"#).ok();
     assert_eq!((&both["priority"], &both["title"]), (&json!(5), &json!("yes")));
 }
@@ -99,7 +99,7 @@ fn connection_serves_consecutive_requests() {
     for n in 0..3 {
         assert_eq!(request_on(&mut socket, "PUT /ops", &[], format!("{n}")).ok()["message"], format!("{n}"));
     }
-    // Several at once, and one in pieces.
+    // Pipelined chunked requests, then one with `Expect: 100-continue`.
     let chunked = "POST /ops HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n1\r\nd\r\n0\r\n\r\n";
     socket.send(chunked.repeat(3));
     for _ in 0..3 {

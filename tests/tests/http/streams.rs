@@ -1,4 +1,4 @@
-//! Streams: what each kind looks like, where they begin, and what they leave out.
+//! Streaming subscriptions: formats, start positions, filters and access control.
 
 use hubbub_tests::{Encoding, Hub, Socket};
 use serde_json::{json, Value};
@@ -47,7 +47,7 @@ fn stream_resumes_after_last_received_message() {
                 .to_owned(),
         );
     }
-    // An id counts for all topics, wherever it was published.
+    // An id is a valid cursor for all topics, not only the one it was published to.
     let after = |since: &str| remaining_messages(&mut hub.stream(&format!("/a,b/json?poll=1&since={since}"), &[]));
     assert_eq!(after(&ids[2]), ["3", "4", "5"]);
     assert_eq!(after("all"), ["0", "1", "2", "3", "4", "5"]);

@@ -1,4 +1,4 @@
-//! WebSockets: those of ntfy, which only listen, and those that speak the hub's own protocol.
+//! WebSockets: ntfy's receive-only endpoint, and the native protocol.
 
 use hubbub_tests::{Encoding, Hub, Socket};
 use serde_json::{json, Value};
@@ -10,7 +10,7 @@ const HANDSHAKE: [&str; 4] = [
     "Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==",
 ];
 
-/// A client's frame. Its mask changes nothing.
+/// Encodes a client frame with an all-zero mask.
 fn frame(opcode: u8, payload: impl AsRef<[u8]>) -> Vec<u8> {
     let payload = payload.as_ref();
     let length = match payload.len() {
@@ -20,7 +20,7 @@ fn frame(opcode: u8, payload: impl AsRef<[u8]>) -> Vec<u8> {
     [vec![0x80 | opcode], length, vec![0; 4], payload.into()].concat()
 }
 
-/// The kind and the text of the next frame.
+/// Reads a frame and returns its opcode and text.
 fn read_frame(socket: &mut Socket) -> (u8, String) {
     let head = socket.bytes(2);
     let length = match head[1] {
@@ -31,7 +31,8 @@ fn read_frame(socket: &mut Socket) -> (u8, String) {
     (head[0] & 0x0f, String::from_utf8(socket.bytes(length)).expect("text"))
 }
 
-/// The code and the reason of the next frame, which must be a close frame and the last one.
+/// Reads a close frame, which must be the last data on the connection, and returns its code and
+/// reason.
 fn read_close_frame(socket: &mut Socket) -> (u16, String) {
     let rest = socket.read_to_end();
     let [0x88, length, high, low, reason @ ..] = &rest[..] else { panic!("{rest:?}") };
@@ -72,7 +73,7 @@ fn native_commands_work_over_websocket() {
     assert_eq!(request(json!({"op": "publish", "channel": "dev", "data": "x", "id": 5}))["ok"]["seq"], 1);
     socket.send(frame(1, "ping"));
     assert_eq!(read_json(&mut socket)["error"]["code"], "bad-json");
-    // Line ends between the tokens, and one message in two fragments.
+    // A fragmented message with newlines between its JSON tokens.
     let mut first = frame(1, "{\n\"op\":\"ping\",");
     first[0] = 1;
     socket.send([first, frame(0, "\n\"id\":4}")].concat());
@@ -116,7 +117,7 @@ fn shutdown_sends_no_close_frame_to_ntfy_clients() {
     let mut socket = hub.stream("/ops/ws", &HANDSHAKE);
     assert_eq!(read_json(&mut socket)["event"], "open");
     hub.operator().send("shutdown");
-    // After a proper close, ntfy's apps would not come back.
+    // The ntfy apps do not reconnect after a clean close.
     assert!(socket.read_to_end().is_empty());
 }
 
@@ -152,7 +153,7 @@ fn server_closes_websocket_with_close_frame() {
     let mut poll = hub.stream("/ops/ws?poll=1", &HANDSHAKE);
     assert_eq!(read_close_frame(&mut poll).0, 1000);
 
-    // A packet other than CONNECT comes first.
+    // The first packet is not a CONNECT.
     let mut mqtt = hub.stream("/mqtt", &HANDSHAKE);
     mqtt.send(frame(2, [0xc0, 0]));
     read_close_frame(&mut mqtt);

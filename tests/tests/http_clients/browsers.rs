@@ -1,11 +1,11 @@
-//! Chromium: the web client as people use it, and pages of others that try to use a hub on their visitor's machine.
+//! Chromium: the web client, and cross-origin attacks on a hub that runs on the visitor's machine.
 
 use super::{program, script, url, hub_with_accounts, PYTHON_ARGS};
 use hubbub_tests::{prerequisite, Encoding, Hub, Program};
 use std::path::Path;
 use std::process::Command;
 
-/// A Python script that drives Chromium.
+/// Returns a command that runs the Python script at `path`, which drives Chromium.
 fn browser(path: &Path) -> Option<Command> {
     let chromium = program("chromium")?;
     let mut python = program("python/bin/python")?;
@@ -13,14 +13,16 @@ fn browser(path: &Path) -> Option<Command> {
     Some(python)
 }
 
-/// All lines of a program that takes long, but not long for one of them.
+/// Collects the output of a long-running program. The timeout applies to each line, not to the
+/// whole run.
 fn collect_lines(mut program: Program) -> Vec<String> {
     let lines = std::iter::from_fn(|| program.line()).collect();
     program.finish().ok();
     lines
 }
 
-/// How a page of somebody else gets to read from a hub, and the texts that it gets to publish there.
+/// Runs the attack page against a hub started with `args`. Returns the page's report of what it
+/// read, and the payloads that it published.
 fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<String>)> {
     let hub = Hub::with(args);
     let mut chromium = browser(&script("evil_page.py"))?;
@@ -43,8 +45,8 @@ fn cross_origin_page_can_neither_read_nor_write() {
         (read, written),
         (["stranger", "neighbour", "rebinder"].map(str::to_owned).into(), Vec::new())
     );
-    // Where the operator allows it, the same page can do it: what it tries would work. Only requests for images, scripts and
-    // frames do not tell which page they are from, and so are refused even there.
+    // As a control, the same attacks succeed once the origin is allowed. Requests for images,
+    // scripts and frames carry no `Origin` header, so they are still rejected.
     let (read, mut written) = run_attack_page(["--allow-origin", "*,http://evil.example"]).unwrap();
     assert_eq!(read.len(), 3 * (1 + 4), "{read:?}");
     written.sort();

@@ -1,4 +1,4 @@
-//! curl, as people type it.
+//! Typical curl invocations.
 
 use super::{program, url, hub_with_accounts};
 use hubbub_tests::program::Finished;
@@ -33,7 +33,8 @@ fn attachment_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let [upload, download] = ["up.bin", "down.bin"].map(|name| dir.path().join(name).to_str().unwrap().to_owned());
     std::fs::write(&upload, vec![0xff; 3 << 20]).unwrap();
-    // It asks before it sends so much, and waits a second if nobody answers.
+    // For large uploads, curl sends `Expect: 100-continue` and stalls for a second without a
+    // response.
     let Some(sent) = curl(&["--verbose", "-T", &upload, "-H", "Filename: photo.bin", &url(&hub, "/ops")]) else {
         return;
     };

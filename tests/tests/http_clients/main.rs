@@ -1,7 +1,9 @@
-//! Programs and libraries of others, unchanged, against the real hub. `tests/clients/install` installs them, and `tests/clients`
-//! has the small scripts that use the libraries.
+//! Unmodified third-party HTTP clients against a real server.
+//!
+//! `tests/clients/install` installs them, and `tests/clients` holds the scripts that drive the
+//! libraries.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)]
 
 mod browsers;
 mod curl;
@@ -14,12 +16,13 @@ mod python;
 use hubbub_tests::others::*;
 use hubbub_tests::Hub;
 
-/// The address of a path on a hub.
+/// Returns the URL of `path` on `hub`.
 fn url(hub: &Hub, path: &str) -> String {
     format!("http://{}{path}", hub.addr())
 }
 
-/// A hub that strangers cannot use. Ann's password is `correct-horse`, and the token is hers.
+/// Starts a hub that denies anonymous access. Returns it with a token for `ann`, whose password is
+/// `correct-horse`.
 fn hub_with_accounts() -> (Hub, String) {
     let hub = Hub::start();
     let mut admin = hub.operator();

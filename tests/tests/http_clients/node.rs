@@ -1,4 +1,4 @@
-//! Node: the packages `ntfy` and `eventsource`.
+//! The npm packages `ntfy` and `eventsource`.
 
 use super::{node, url, hub_with_accounts};
 use hubbub_tests::{hub, Hub};
@@ -34,7 +34,7 @@ fn event_source_misses_nothing_across_restart() {
     assert_eq!(source.expect_line(), "before");
     first.terminate();
     first.wait_exit();
-    // It comes back seconds later, and asks for what came after the last message that it has.
+    // The client reconnects after a few seconds and resumes from its `Last-Event-ID`.
     let second = hub::builder().listen(first.addr()).data_dir(dir.path()).start();
     for (topic, text) in [("ops", "meanwhile"), ("alarms", "also meanwhile")] {
         second.http(&format!("PUT /{topic}"), &[], text).ok();

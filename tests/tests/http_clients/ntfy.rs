@@ -1,5 +1,7 @@
-//! The differential test against the ntfy server, and the recipe that imports its messages. `tests/clients/compare_ntfy.py` has
-//! the requests.
+//! A differential test against the ntfy server, and a test of the documented recipe for importing
+//! its messages.
+//!
+//! The requests are defined in `tests/clients/compare_ntfy.py`.
 
 use super::{program, python};
 use hubbub_tests::{hub, port, wait, Hub, Program};
@@ -25,7 +27,7 @@ fn hub_differs_from_ntfy_only_as_documented() {
     else {
         return;
     };
-    // It prints a line for each case, so that the deadline applies to one case and not to all of them.
+    // The script prints one line per case, so the timeout applies to each case separately.
     let lines: Vec<String> = std::iter::from_fn(|| script.line()).collect();
     script.finish().ok();
     let failures: Vec<&str> = lines.iter().map(String::as_str).filter(|line| *line != "ok").collect();
@@ -39,7 +41,8 @@ fn import_recipe_preserves_every_notification_field() {
         include_str!("../../../docs/guides/recipes.md").split_once("## Migrate from ntfy").unwrap().1;
     let filter = recipes.split_once("jq -c '").unwrap().1.split_once('\'').unwrap().0;
 
-    // A hub stands in for ntfy: the test above shows that their polls are equal.
+    // A hub stands in for ntfy, since the differential test shows that their poll responses are
+    // equal.
     let (old, new) = (Hub::start(), Hub::start());
     let headers = [
         "Title: db1",

@@ -1,12 +1,15 @@
-//! ntfy's apps for phones, and services that send to them: their requests, byte for byte, and what they trip over. An app that
-//! stumbles does not complain. It misses messages, or reconnects all day.
+//! Compatibility with ntfy's mobile apps and the services that publish to them, using their exact
+//! requests.
+//!
+//! The apps fail silently on unexpected responses: they miss messages or reconnect in a loop.
 
 use super::hub_with_accounts;
 use hubbub_tests::{hub, Cluster, Encoding, Hub, Socket};
 use serde_json::{json, Value};
 use std::collections::BTreeSet;
 
-/// The lines of a stream that has ended. The apps parse each one, so none may be empty.
+/// Polls `path` as the Android app does, and parses every line as JSON. An empty line fails, as it
+/// does in the apps.
 fn poll(hub: &Hub, path: &str) -> Vec<Value> {
     let lines = hub.stream(path, &["User-Agent: ntfy/1.25.0 (play; Android 15; SDK 35)"]).read_lines_to_end();
     lines.iter().map(|line| serde_json::from_str(line).unwrap_or_else(|e| panic!("{e}: {line:?}"))).collect()
@@ -65,7 +68,7 @@ fn every_publish_method_returns_200_and_message() {
         ("a link", "GET /ops/publish?message=by+link", &[], b"", "by link"),
         ("Mastodon", "POST /ops?up=1", &["Authorization: vapid t=eyJ0", "TTL: 60"], binary, "/wAB"),
     ] {
-        // Some take 201 or 204 for a failure.
+        // Some senders treat 201 or 204 as a failure.
         let reply = hub.http(request_line, headers, body).ok();
         assert_eq!((&reply["message"], &reply["event"]), (&json!(text), &json!("message")), "{sender}");
         assert_eq!(next_event(&mut stream), reply, "{sender}");
@@ -84,7 +87,7 @@ fn multi_topic_stream_resumes_after_id_from_any_topic() {
     hub.http("PUT /doors", &[], "live").ok();
     let received: Vec<Value> = (0..6).map(|_| next_event(&mut stream)).collect();
     assert_eq!(texts(&received), ["4", "5", "6", "7", "8", "live"]);
-    // Once an hour, it asks each topic alone, with the same id.
+    // Once an hour, the app polls each topic separately with the same ID.
     assert_eq!(texts(&poll(&hub, &format!("/ops/json?poll=1&since={}", id(&sent[3])))), ["6"]);
 }
 
@@ -97,7 +100,7 @@ fn message_ids_are_unique_across_topics_and_servers() {
         cluster.hub(n % 2).http(&format!("PUT /topic{}", n % 5), &[], n.to_string()).ok();
     }
     let messages = poll(cluster.hub(0), "/topic0,topic1,topic2,topic3,topic4/json?poll=1");
-    // The app drops a message if it has its id from any topic.
+    // The app deduplicates by ID across all topics.
     let ids: BTreeSet<&str> = messages.iter().map(id).collect();
     assert_eq!((messages.len(), ids.len()), (200, 200));
     assert!(ids.iter().all(|id| id.len() == 12 && id.bytes().all(|byte| byte.is_ascii_alphanumeric())));
@@ -135,7 +138,7 @@ fn stream_never_contains_empty_line() {
 #[test]
 fn auth_status_indicates_whether_login_is_required() {
     let (hub, token) = hub_with_accounts();
-    // The first of the two headers below, in base64: a browser's WebSocket has no headers.
+    // The `valid` header below, in Base64, because browsers cannot set headers on a WebSocket.
     let auth_in_query = "/ops/auth?auth=QmFzaWMgWVc1dU9tTnZjbkpsWTNRdGFHOXljMlU9";
     let (valid, invalid) =
         ("Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=", "Authorization: Basic YW5uOndyb25n");
@@ -146,14 +149,14 @@ fn auth_status_indicates_whether_login_is_required() {
         ("/ops/auth", &[&*format!("Authorization: Bearer {token}")], 200),
         ("/ops/auth", &["Authorization: WebPush eyJ0"], 403),
         (auth_in_query, &[], 200),
-        // What was refused must not look like a stream that has ended: the app would ask again at once.
+        // A rejection must not look like a finished stream, or the app would reconnect immediately.
         ("/ops/json", &[], 403),
         ("/ops/ws", &[invalid], 401),
     ] {
         let response = hub.http(&format!("GET {path}"), headers, "");
         assert_eq!(response.status, status, "{path} {headers:?}: {response:?}");
         if status != 200 {
-            // Home Assistant stumbles over any other key.
+            // Home Assistant fails on any other key.
             let keys: Vec<String> = response.json().as_object().unwrap().keys().cloned().collect();
             assert_eq!(keys, ["code", "error", "http"]);
             assert!(!response.head.contains("WWW-Authenticate"), "it opens a window in browsers");
@@ -182,7 +185,8 @@ fn unified_push_discovery_and_publish_work() {
     let hub = Hub::start();
     let discovery = json!({"unifiedpush": {"version": 1}});
     assert_eq!(hub.http("GET /upAbCdEfGhIjKl?up=1", &[], "").ok(), discovery);
-    // An application server encrypts what it sends, and has no account. It forgets the phone after most refusals.
+    // An application server sends encrypted payloads without an account, and drops the registration
+    // after most errors.
     let push =
         ["Content-Encoding: aes128gcm", "Authorization: vapid t=eyJ0, k=BA1H", "TTL: 86400", "Urgency: high"];
     let sent = hub.http("POST /upAbCdEfGhIjKl?up=1", &push, b"\x01\xffsecret\n").ok();

@@ -1,4 +1,4 @@
-//! What Prometheus says of the hub's counters, and of the alerts and the dashboard in `docs/monitoring`.
+//! Validates the metrics, and the alerts and dashboard in `docs/monitoring`.
 
 use super::program;
 use hubbub_tests::program::Finished;
@@ -20,7 +20,8 @@ fn promtool(args: &[&str], input: &str) -> Option<Finished> {
 #[test]
 fn metrics_pass_promtool_lint() {
     let metrics = Hub::start().http("GET /metrics", &[], "").body;
-    // promtool reads only Prometheus's own format, in which the description of a counter has the suffix too.
+    // promtool reads only the Prometheus text format, in which a counter's metadata lines also have
+    // the `_total` suffix.
     let mut metrics = metrics.strip_suffix("# EOF\n").expect("OpenMetrics").to_owned();
     for line in metrics.clone().lines() {
         if let Some(name) = line.strip_prefix("# TYPE ").and_then(|line| line.strip_suffix(" counter")) {

@@ -5,7 +5,7 @@ use hubbub_tests::program::Finished;
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::{json, Value};
 
-/// Sends a notification with the command of Apprise, to an address without its scheme.
+/// Sends a notification with the Apprise CLI. `target` is a URL without its scheme.
 fn apprise(target: &str, args: &[&str]) -> Option<Finished> {
     let mut apprise = program("python/bin/apprise")?;
     apprise
@@ -19,7 +19,8 @@ fn apprise(target: &str, args: &[&str]) -> Option<Finished> {
 fn apprise_sends_notification_and_attachment() {
     let hub = Hub::start();
     let mut stream = hub.stream("/ops/json", &[]);
-    // On a busy machine, Apprise takes long enough to start that a keepalive comes between two messages.
+    // On a busy machine, Apprise starts slowly enough for a keepalive to arrive between two
+    // messages.
     let mut next_message = || loop {
         let event: Value = serde_json::from_str(&stream.expect_line()).unwrap();
         if event["event"] == "message" {
@@ -41,7 +42,7 @@ fn apprise_sends_notification_and_attachment() {
             if file.is_empty() { json!(null) } else { json!("df.txt") }
         );
     }
-    // A text as long as Apprise sends at most is no file.
+    // Apprise's longest message must not be turned into an attachment.
     apprise(&target, &["--body", &"x".repeat(7_800)]).unwrap().ok();
     assert_eq!(next_message()["message"], "x".repeat(7_800));
 }
@@ -99,7 +100,7 @@ fn websocket_serves_native_protocol_and_ntfy_stream() {
     assert_eq!((&frames[0]["re"], &frames[1]["data"]), (&json!(2), &json!("hi")));
     assert_eq!(next(&mut ntfy)["message"], "hi");
     hub.operator().send("shutdown");
-    // After a proper close, ntfy's apps would not come back.
+    // ntfy's apps do not reconnect after a clean close, so the connection must be dropped instead.
     assert_eq!(ntfy.expect_line(), "lost");
 }
 

@@ -1,4 +1,4 @@
-//! Clients of older systems cannot log in: they may do what everyone may.
+//! Legacy clients cannot log in, so the ACL for `everyone` applies to them.
 
 use hubbub_tests::wire::frame;
 

@@ -1,10 +1,11 @@
-//! The `blob` protocol, byte by byte: a 4-byte little-endian length and JSON, or bare JSON.
+//! The `blob` protocol at the byte level: JSON, either bare or prefixed with a 4-byte little-endian
+//! length.
 
 use hubbub_shared::Encoding;
 use hubbub_tests::{port, wait, Hub, Socket};
 use std::time::Duration;
 
-/// A request as the old clients send it.
+/// Prefixes `json` with its length, as the original clients do.
 fn framed(json: &str) -> Vec<u8> {
     let mut bytes = (json.len() as u32).to_le_bytes().to_vec();
     bytes.extend_from_slice(json.as_bytes());
@@ -17,6 +18,7 @@ fn exchange(hub: &Hub, bytes: impl AsRef<[u8]>) -> Vec<u8> {
     socket.read_to_end()
 }
 
+/// Sends a length-prefixed request and returns the body of the response.
 fn call(hub: &Hub, json: &str) -> String {
     let response = exchange(hub, framed(json));
     let (length, body) = response.split_at(4);
@@ -81,7 +83,7 @@ fn large_fibonacci_number_is_exact() {
     let digits = call(&hub, r#"{"fibonacci": 121212}"#);
     assert_eq!(digits.len(), 25_332);
     assert!(digits.bytes().all(|digit| digit.is_ascii_digit()));
-    // Its last digits by the recurrence, modulo 10^18.
+    // Verify the last digits by computing the recurrence modulo 10^18.
     let (mut a, mut b) = (0_u64, 1_u64);
     for _ in 0..121_212 {
         (a, b) = (b, (a + b) % 1_000_000_000_000_000_000);
@@ -98,21 +100,21 @@ fn requests_count_in_service_statistics() {
     assert!(row.contains("requests=2 errors=1"), "{row}");
 }
 
-/// What the list of services tells of one.
+/// Returns the row for `service` in the output of `services`.
 fn service_row(hub: &Hub, service: &str) -> String {
     let rows = hub.client(Encoding::Text).call("services").rows().join("\n");
     let prefix = format!("{service} ");
     rows.lines().find(|row| row.trim_start().starts_with(&prefix)).unwrap().to_owned()
 }
 
-/// Some tenth of a second of work.
+/// A request that takes on the order of 100 ms.
 const HEAVY: &str = r#"{"fibonacci": 1000000}"#;
-/// Digits of its answer.
+/// Number of digits in the response to [`HEAVY`].
 const HEAVY_DIGITS: usize = 208_988;
 
 #[test]
 fn disconnect_cancels_pending_request() {
-    // Several minutes of work for the one worker, far beyond the deadline of the wait.
+    // Several minutes of work for the single worker, far beyond the wait's timeout.
     let hub = super::with_legacy_options("blob", &["--workers", "1", "--max-fibonacci", "5000000"]);
     let mut sockets: Vec<Socket> = (0..300).map(|_| hub.legacy("blob")).collect();
     sockets.iter_mut().for_each(|socket| socket.send(framed(r#"{"fibonacci": 5000000}"#)));
@@ -125,7 +127,7 @@ fn disconnect_cancels_pending_request() {
 #[test]
 fn half_closed_client_receives_response() {
     let hub = super::with_legacy("blob");
-    // At once, and by a worker.
+    // The first is computed inline, the second by a worker.
     for (request, response) in [
         (r#"{"factor": 75}"#, "[3, 5, 5]"),
         (r#"{"factor": 18446744030759878681}"#, "[4294967291, 4294967291]"),
@@ -143,7 +145,7 @@ fn concurrent_requests_are_all_served_fairly() {
     let mut heavy: Vec<Socket> = (0..60).map(|_| hub.legacy("blob")).collect();
     heavy.iter_mut().for_each(|socket| socket.send(framed(HEAVY)));
     wait::until("the requests to wait", || (hub.stat("requests_open") > 40).then_some(()));
-    // A short one does not wait for all the long ones before it.
+    // A short request does not wait for the whole backlog.
     assert_eq!(call(&hub, r#"{"factor": 18446744030759878681}"#), "[4294967291, 4294967291]");
     assert!(hub.stat("requests_open") > 10);
     for mut socket in heavy {
@@ -235,7 +237,7 @@ fn drain_closes_listener_and_finishes_pending_requests() {
     let mut blob = hub.legacy("blob");
     blob.send(b"\x0e\0");
     let addr = hub.legacy_addr("blob");
-    // What has been asked is still answered, behind what the only worker does for another.
+    // An accepted request still completes, even when it is queued behind another client's work.
     let mut other = hub.socket();
     other.send("request fibonacci 1000000\n".repeat(20));
     let mut pending = hub.legacy("blob");

@@ -1,5 +1,5 @@
-//! The `fleet` protocol: every row of its table in raw bytes, five at once, reports, and whatever else may
-//! arrive.
+//! The server side of the `fleet` protocol at the byte level: messages, the five-client limit,
+//! reports and invalid input.
 
 use super::{with_legacy_options, with_legacy};
 use hubbub_shared::fleet::{Report, Status, ALL_CHANNELS};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// A native client that hears everything that fleets do.
+/// A native client subscribed to all fleet channels.
 pub struct Watcher(Client);
 
 impl Watcher {
@@ -19,14 +19,14 @@ impl Watcher {
         Watcher(client)
     }
 
-    /// The next message: who said it, where, and what.
+    /// Returns the sender, channel and data of the next message.
     pub fn next_message(&mut self) -> (String, String, Value) {
         let event = self.0.event();
         let text = |key| event.get(key).as_str().unwrap().to_owned();
         (text("from"), text("channel"), event.get("data").clone())
     }
 
-    /// The next message of this kind; those before it are passed over.
+    /// Skips to the next event of type `kind` and returns its data.
     pub fn wait_for(&mut self, kind: &str) -> Value {
         loop {
             let (_, _, data) = self.next_message();
@@ -36,13 +36,13 @@ impl Watcher {
         }
     }
 
-    /// The report of the run that ends next.
+    /// Waits for the next run to finish and returns its report.
     pub fn report(&mut self) -> Report {
         serde_json::from_value(self.wait_for("report")).unwrap()
     }
 }
 
-/// A client that has its id.
+/// Connects a fleet client and asserts that it is assigned `id`.
 fn join(hub: &Hub, id: u64) -> Socket {
     let mut client = hub.legacy("fleet");
     client.send("get_cid\n");
@@ -50,7 +50,7 @@ fn join(hub: &Hub, id: u64) -> Socket {
     client
 }
 
-/// The files of a run, once they are there.
+/// Waits for the text and JSON reports of `run`, and returns their contents.
 fn report_files(hub: &Hub, run: &str) -> (String, String) {
     let path = |extension: &str| -> PathBuf { hub.data_dir().join(format!("fleet/{run}.{extension}")) };
     let read = |extension: &str| wait::until("a report", || std::fs::read_to_string(path(extension)).ok());
@@ -143,7 +143,7 @@ fn sixth_client_is_queued_until_slot_is_free() {
         assert_eq!(watcher.wait_for("waiting")["place"], position);
         waiting.push(client);
     }
-    // Silent in line for longer than anybody else may be.
+    // Queued clients are exempt from the idle timeout.
     let deadline = Instant::now() + Duration::from_millis(5500);
     while Instant::now() < deadline {
         active.iter_mut().for_each(|client| client.send("hb\n"));
@@ -154,7 +154,7 @@ fn sixth_client_is_queued_until_slot_is_free() {
     active[2].send("done\n");
     assert_eq!(active[2].read_to_end(), b"");
     assert_eq!(waiting[0].expect_line(), "set_cid:105");
-    // From its id on, which comes after this moment, its silence counts.
+    // The idle timeout starts when the client is assigned its id, which happens after this point.
     let started = Instant::now();
     active.remove(0).reset();
     assert_eq!(waiting[1].expect_line(), "set_cid:106");
@@ -222,7 +222,7 @@ fn input_from_queued_client_is_processed_on_admission() {
         socket.send(session);
         wait::until("its place", || (watcher.wait_for("waiting")["event"] == "waiting").then_some(()));
     }
-    // One of them waits with its side closed.
+    // One client half-closes its connection while queued.
     waiting[1].shutdown_write();
     active.remove(0).reset();
     active.remove(0).reset();
@@ -265,7 +265,7 @@ fn oversized_line_disconnects_only_its_sender() {
     let mut watcher = Watcher::new(&hub);
     let (mut good, mut bad) = (join(&hub, 100), join(&hub, 101));
     let long = vec![b'x'; 70 << 10];
-    // The hub may have closed before all of it was sent.
+    // The hub may close the connection before the write completes.
     let _ = bad.try_send(&long);
     assert_eq!(bad.read_to_end(), b"");
     assert_eq!(watcher.wait_for("ended")["id"], 101);
@@ -367,7 +367,7 @@ fn concurrent_clients_are_served_and_reported_in_order() {
     const CLIENTS: usize = 40;
     let hub = with_legacy_options("fleet", &["--threads", "4"]);
     let mut watcher = Watcher::new(&hub);
-    // Stays for as long as the others need, so that all of them are of one run.
+    // This client stays connected throughout, so that all others belong to the same run.
     let mut first = join(&hub, 100);
     let testers: Vec<_> = (0..CLIENTS)
         .map(|n| {

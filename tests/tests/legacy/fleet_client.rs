@@ -1,5 +1,5 @@
-//! `hubbub legacy fleet`: the client that really writes, against the hub and against a coordinator that the
-//! test plays; the reports. Afterwards no folder and no process is left.
+//! `hubbub legacy fleet`: the disk-writing client, against the hub and a fake coordinator, and the
+//! report commands. No test may leave a directory or process behind.
 
 use super::fleet::Watcher;
 use super::with_legacy;
@@ -16,11 +16,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// A folder for the client's own one, which is to be empty afterwards.
+/// A temporary parent for the client's working directory.
 pub struct ScratchDir(TempDir);
 
-/// A disk in memory, and what must be free on it: two files of each of several clients at the same time.
-/// How fast a real one is, beside other tests, says nothing of these clients.
+/// A tmpfs and the free bytes required on it, enough for two files from each of several concurrent
+/// clients. It is preferred because the speed of a real disk depends on other tests.
 const TMPFS: (&str, u64) = ("/dev/shm", 400_000_000);
 
 impl ScratchDir {
@@ -33,7 +33,8 @@ impl ScratchDir {
         ScratchDir(in_memory.unwrap_or_else(|| builder.tempdir().unwrap()))
     }
 
-    /// Seconds for a run of so many: more where a real disk must take two files in them.
+    /// Scales a run time in seconds, allowing longer on a real disk so that two files can still be
+    /// written.
     pub fn seconds(&self, base: u32) -> u32 {
         if self.path().starts_with(TMPFS.0) {
             base
@@ -46,7 +47,7 @@ impl ScratchDir {
         self.0.path()
     }
 
-    /// Waits until nothing is there any more: whoever cleans up may do so after the client has gone.
+    /// Waits for the directory to become empty. Cleanup may finish after the client has exited.
     pub fn assert_empty(&self) {
         let entries = || std::fs::read_dir(self.path()).unwrap().flatten().map(|e| e.path()).collect::<Vec<_>>();
         let clean = wait::within(wait::DEFAULT_TIMEOUT, || entries().is_empty().then_some(()));
@@ -54,7 +55,7 @@ impl ScratchDir {
     }
 }
 
-/// A client of this coordinator, with small files.
+/// Builds the command for a client of the coordinator at `addr`, using small files.
 fn client_command(addr: impl ToString, scratch: &Path, seconds: u32) -> Command {
     let mut command = hubbub_command();
     command.args(["fleet", "client", "--at", &addr.to_string(), "--runtime", &seconds.to_string()]);
@@ -66,7 +67,7 @@ fn start_client(hub: &Hub, scratch: &ScratchDir, seconds: u32) -> Program {
     Program::start(client_command(hub.legacy_addr("fleet"), scratch.path(), seconds))
 }
 
-/// The processes that a process has started, as soon as there are so many.
+/// Waits until `parent` has exactly `count` child processes, and returns them.
 pub fn children_of(parent: Process, count: usize) -> Vec<Process> {
     let children = format!("/proc/{0}/task/{0}/children", parent.0);
     wait::until("children", || {
@@ -76,7 +77,7 @@ pub fn children_of(parent: Process, count: usize) -> Vec<Process> {
     })
 }
 
-/// The process that a client lets write.
+/// Returns the client's writer subprocess.
 fn writer_of(client: Process) -> Process {
     children_of(client, 1)[0]
 }
@@ -102,7 +103,7 @@ fn client_writes_files_and_passes() {
     let report = watcher.report();
     let row = &report.clients[0];
     assert!(row.status == Status::Pass && row.heartbeats >= 1 && row.files >= 2, "{row:?}");
-    // Its own clock, and the coordinator's between its lines.
+    // The run times measured by the client and by the coordinator must agree.
     assert!(ran >= 6.0 && (row.ran_s - ran).abs() < 2.0, "{ran} s: {row:?}");
     assert!(row.cpu_percent.is_some_and(|cpu| cpu > 0.0) && row.memory_percent.is_some_and(|m| m > 0.0));
     scratch.assert_empty();
@@ -126,7 +127,7 @@ fn report_fails_without_finished_run() {
     assert_eq!(hubbub(&hub, ["fleet", "runs"]).ok(), "");
 }
 
-/// A coordinator that the test plays, as the old one was.
+/// A scripted stand-in for the original coordinator.
 struct FakeCoordinator {
     reader: BufReader<TcpStream>,
     stream: TcpStream,
@@ -281,7 +282,7 @@ fn writer_pauses_and_resumes_with_client() {
     let writer = writer_of(program.process());
     program.process().pause();
     let paused = writer.bytes_written();
-    // Eight chunks are written at the most, and of the one before perhaps all: then it waits.
+    // The writer blocks after at most eight more chunks, plus the one in progress.
     let mut last = (paused, Instant::now());
     wait::until("the writer to stand still", || {
         let now = writer.bytes_written();
@@ -310,7 +311,7 @@ fn client_suspended_past_deadline_reports_all_writes() {
     let started = Instant::now();
     let writer = writer_of(program.process());
     program.process().pause();
-    // The time is over, and the last chunk is on the disk.
+    // Wait until the run time has elapsed and the last chunk has been written.
     let mut last = (0, Instant::now());
     wait::within(wait::DEFAULT_TIMEOUT + Duration::from_secs(seconds.into()), || {
         let now = writer.bytes_written();
@@ -321,7 +322,7 @@ fn client_suspended_past_deadline_reports_all_writes() {
         (is_past_deadline && last.1.elapsed() > Duration::from_millis(700)).then_some(())
     })
     .unwrap();
-    // Each file is one chunk. The trial was one, too, and what is less than one is no file.
+    // Each file is one chunk. Subtract the trial write, and round down to whole files.
     let written = last.0 / 10_000_000 - 1;
     program.process().resume();
     let summary = program.finish().json().remove(0);
@@ -431,7 +432,7 @@ fn full_disk_error_reports_free_and_needed_space() {
 
     let mut program = start_client(&hub, &scratch, 60);
     program.wait_for_stderr("started");
-    // Somebody else takes meanwhile whatever becomes free.
+    // Consume all space that becomes free while the writer runs.
     let writer = writer_of(program.process());
     let mut greedy = std::fs::File::create(&ballast).unwrap();
     while writer.is_alive() {

@@ -1,4 +1,5 @@
-//! `hubbub fleet demo`: a coordinator and three clients. Afterwards no folder and no process is left.
+//! `hubbub fleet demo`, which runs a coordinator and three clients and must leave no directory or
+//! process behind.
 
 use super::fleet_client::{children_of, ScratchDir};
 use hubbub_shared::fleet::Report;
@@ -7,12 +8,12 @@ use hubbub_tests::{wait, Program};
 use rustix::process::Signal;
 use std::path::Path;
 
-/// The demonstration in this folder.
+/// Starts the demo in `scratch`.
 fn demo(scratch: &ScratchDir, extra_args: &[&str]) -> Program {
     demo_with(&hubbub_tests::binaries::hubbubd(), scratch, extra_args)
 }
 
-/// The same with this program for a hub.
+/// Starts the demo in `scratch`, with `hubbubd` as the server binary.
 fn demo_with(hubbubd: &Path, scratch: &ScratchDir, extra_args: &[&str]) -> Program {
     let mut command = hubbub_command();
     command.args(["fleet", "demo", "--dir"]).arg(scratch.path()).args(extra_args);

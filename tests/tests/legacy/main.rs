@@ -1,6 +1,6 @@
-//! The protocols of the older systems, in raw bytes, against the real `hubbubd`.
+//! Byte-level tests of the legacy protocols against the real `hubbubd`.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
 mod access;
 mod blob;
@@ -14,12 +14,12 @@ mod python;
 
 use hubbub_tests::Hub;
 
-/// A hub that listens for an older system on a free port.
+/// Starts a hub with a listener for the legacy `protocol` on a free port.
 fn with_legacy(protocol: &str) -> Hub {
     with_legacy_options(protocol, &[])
 }
 
-/// The same with more options.
+/// Starts a hub with a listener for the legacy `protocol` and additional `options`.
 fn with_legacy_options(protocol: &str, options: &[&str]) -> Hub {
     let listener = format!("{protocol}=127.0.0.1:0");
     hubbub_tests::hub::builder().args(["--legacy", &listener]).args(options.iter().copied()).start()

@@ -1,4 +1,4 @@
-//! Starting the listeners for older systems, and the errors if one cannot start.
+//! Configuration and startup errors of the legacy listeners.
 
 use hubbub_shared::Encoding;
 use hubbub_tests::hub::builder;

@@ -1,5 +1,5 @@
-//! The persistent protocol on the client port, row by row of its table, in raw bytes and in both forms:
-//! plain, and as jsonpickle writes it.
+//! The `persistent` protocol on the client port, tested at the byte level in both its plain JSON
+//! and jsonpickle forms.
 
 mod endings;
 mod hostile;
@@ -9,7 +9,7 @@ mod services;
 use hubbub_tests::wire::frame;
 use hubbub_tests::{Encoding, Hub, Socket};
 
-/// How a connection is spoken.
+/// The message format of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     Plain,
@@ -19,7 +19,8 @@ enum Form {
 const FORMS: [Form; 2] = [Form::Plain, Form::Pickle];
 
 impl Form {
-    /// A request with data as JSON. The stem is that of the class: `Open`, `UUID`.
+    /// Formats a request with the JSON `data`. `stem` is the class name without its suffix, such as
+    /// `Open` or `UUID`.
     fn request(self, stem: &str, data: &str) -> String {
         match self {
             Form::Plain => format!(r#"{{"name":"{}-req","data":{data}}}"#, stem.to_ascii_lowercase()),
@@ -29,7 +30,7 @@ impl Form {
         }
     }
 
-    /// An answer; members are those of an object as they stand between its braces.
+    /// Formats a response whose data is an object. `members` is the JSON text between its braces.
     fn response(self, stem: &str, members: &str) -> String {
         match self {
             Form::Plain => self.raw_response(stem, &format!("{{{members}}}")),
@@ -40,7 +41,7 @@ impl Form {
         }
     }
 
-    /// An answer whose data is no object.
+    /// Formats a response with `data` inserted verbatim.
     fn raw_response(self, stem: &str, data: &str) -> String {
         match self {
             Form::Plain => format!(r#"{{"name":"{}-res","data":{data}}}"#, stem.to_ascii_lowercase()),
@@ -70,7 +71,7 @@ impl Form {
     }
 }
 
-/// One connection.
+/// A raw connection that uses the `persistent` protocol.
 struct Connection {
     form: Form,
     socket: Socket,
@@ -81,7 +82,7 @@ impl Connection {
         Connection { form, socket: hub.socket() }
     }
 
-    /// A connection that is open.
+    /// Connects and completes the `Open` handshake.
     fn open(hub: &Hub, form: Form) -> Connection {
         let mut conn = Connection::connect(hub, form);
         conn.send_request("Open", "null");
@@ -97,7 +98,7 @@ impl Connection {
         self.send(self.form.request(stem, data));
     }
 
-    /// The next frame, or none at the end.
+    /// Reads the next frame, or returns `None` at end of stream.
     fn read_frame(&mut self) -> Option<String> {
         self.socket.frame().map(|body| String::from_utf8(body).unwrap())
     }
@@ -113,7 +114,7 @@ impl Connection {
         self.expect_frame(&error);
     }
 
-    /// An error of which only a part of the words is known.
+    /// Expects an error whose description contains `fragment`.
     #[track_caller]
     fn expect_error_containing(&mut self, code: u16, fragment: &str) {
         let actual = self.read_frame().expect("an error");
@@ -127,7 +128,7 @@ impl Connection {
         assert_eq!(self.read_frame(), None);
     }
 
-    /// Still there, and nothing was said before.
+    /// Asserts that the connection responds to a ping and has no other frames pending.
     #[track_caller]
     fn assert_alive(&mut self) {
         self.send_request("Ping", "null");
@@ -143,7 +144,7 @@ fn connection_opens_pings_and_closes() {
         let mut conn = Connection::open(&hub, form);
         conn.send_request("Ping", "null");
         conn.expect_frame(&form.raw_response("Ping", "null"));
-        // An open again is another one, and data where none is wanted is passed over.
+        // A repeated `Open` succeeds, and unexpected data is ignored.
         conn.send_request("Open", r#"{"x":1}"#);
         conn.expect_frame(&form.open_response(&hub));
         conn.send_request("Close", "null");

@@ -1,4 +1,4 @@
-//! The `points` protocol, byte by byte: whoever connects is sent 81 bytes, and the close.
+//! The `points` protocol at the byte level: the server sends 81 bytes and closes the connection.
 
 use hubbub_shared::Encoding;
 use hubbub_tests::wait;

@@ -1,5 +1,7 @@
-//! Small Python clients (`tests/python`), written after the older systems' descriptions alone and with
-//! nothing but the standard library, against the real hub: the old clients were Python too.
+//! Runs the Python clients in `tests/python` against a real hub.
+//!
+//! The original clients were also written in Python. These use only the standard library and were
+//! written from the protocol descriptions alone.
 
 use super::with_legacy;
 use hubbub_shared::fleet::{Report, Status};
@@ -15,10 +17,10 @@ fn has_python() -> bool {
     hubbub_tests::prerequisite::program("python3").is_some()
 }
 
-/// Starts one of the scripts against an address.
+/// Starts `script` against the server at `addr`.
 fn start(script: &str, addr: impl ToString, args: &[&str]) -> Program {
     let mut command = Command::new("python3");
-    // -I, -S: neither the environment nor packages may help it; -B: nothing is left in the folder.
+    // -I and -S ignore the environment and site packages; -B avoids writing bytecode files.
     command.args(["-I", "-B", "-S", "-X", "utf8"]);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script));
     command.arg("--at").arg(addr.to_string()).args(args);
@@ -29,7 +31,7 @@ fn run(script: &str, addr: impl ToString, args: &[&str]) -> Finished {
     start(script, addr, args).finish()
 }
 
-/// What a log says behind its dates, which are checked.
+/// Validates and removes the timestamp of each log line.
 fn strip_timestamps(log: &str) -> Vec<String> {
     let line = |line: &str| {
         let (date, message) = line.split_at(23);
@@ -161,7 +163,7 @@ fn fleet_clients_appear_in_report() {
         let args = ["--runtime", seconds, "--chunk-size", chunk, "--file-size", file];
         start("fleet_client.py", hub.legacy_addr("fleet"), &[&args[..], &common_args].concat())
     };
-    // Holds the run open, however long the others take to start.
+    // Keeps the run open until the other clients have started.
     let mut holder = hub.legacy("fleet");
     holder.send("get_cid\n");
     assert_eq!(holder.expect_line(), "set_cid:100");
@@ -245,7 +247,7 @@ fn persistent_client_receives_documented_errors() {
     let hub = Hub::start();
     for form in [&["--go-on"][..], &["--go-on", "--pickle"]] {
         let args = |args: &[&'static str]| [form, args].concat();
-        // The first message must be an open; then comes the close.
+        // If the first message is not an open, the server rejects it and closes the connection.
         let early = run("persistent_client.py", hub.addr(), &args(&["ping", "until-closed"]));
         assert!(early.stdout.starts_with("refused: 400: Invalid open request: "), "{early:?}");
         let late = run(
@@ -256,7 +258,7 @@ fn persistent_client_receives_documented_errors() {
         let lines: Vec<&str> = late.ok().lines().collect();
         assert!(lines[1].starts_with("refused: "), "{lines:?}");
         assert_eq!(lines[2..], ["echo: [1]", "close"], "an error ends nothing");
-        // Not an operator, and the hub does not let everybody.
+        // Shutdown is rejected without an operator token or `--allow-shutdown`.
         let shutdown =
             run("persistent_client.py", hub.addr(), &args(&["open", "shutdown", "ping", "close"]));
         assert!(
@@ -295,7 +297,7 @@ fn loopback_client_shuts_down_server_when_allowed() {
     }
 }
 
-/// A worker that the hub has accepted.
+/// Starts a `normalize` worker and waits until the hub has registered it.
 fn worker(hub: &Hub, args: &[&str]) -> Program {
     let mut worker = start("normalize_worker.py", hub.addr(), args);
     assert_eq!(worker.expect_line(), "serving");
@@ -339,7 +341,8 @@ fn request_fails_over_when_worker_is_killed() {
     }
     let hub = Hub::start();
     let mut holder = worker(&hub, &["--hold"]);
-    // It starts here, and connects later: the hand-over must fit into the time of a request.
+    // Start the second worker now and connect it later, so that its startup does not count toward
+    // the request timeout.
     let mut second = start("normalize_worker.py", hub.addr(), &["--name", "second", "--when-told"]);
     assert_eq!(second.expect_line(), "ready");
     let mut caller =
@@ -359,7 +362,7 @@ fn request_fails_over_when_worker_is_killed() {
     assert_eq!([caller.expect_line(), caller.expect_line()], ["ping", "close"]);
     assert_eq!(caller.finish().code, Some(0));
 
-    // Where no other worker is left, the hub answers itself.
+    // With no worker left, the built-in service responds.
     let mut last = worker(&hub, &["--hold"]);
     second.process().signal(Signal::KILL);
     drop(second);

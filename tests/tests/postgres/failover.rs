@@ -1,4 +1,4 @@
-//! The primary dies, or its replica does.
+//! Failure of the PostgreSQL primary or its replica.
 
 use crate::library::library_client;
 use crate::order::assert_same_history;
@@ -9,11 +9,12 @@ use hubbub_tests::process::Process;
 use hubbub_tests::{hub, hubbub, wait, Encoding};
 use std::thread;
 
-/// Processes are killed here, not machines, and a busy disk is not to decide a test.
+/// The tests kill processes, not machines, so `fsync` would only make them depend on the disk's
+/// load.
 const SETTINGS: &[&str] = &["fsync=off"];
 const SYNC_REP_WAITERS: &str = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
-/// A primary, its replica, and the address of both.
+/// Starts a primary and its replica, and returns them with a URL that lists both.
 fn start_replicated() -> Option<(Postgres, Postgres, String)> {
     let primary = Postgres::start(SETTINGS)?;
     let replica = primary.replica(SETTINGS);
@@ -21,12 +22,12 @@ fn start_replicated() -> Option<(Postgres, Postgres, String)> {
     Some((primary, replica, url))
 }
 
-/// Suspends the process that sends to the replica.
+/// Suspends the primary's WAL sender.
 fn pause_replication(primary: &Postgres) {
     Process(primary.sql("postgres", "SELECT pid FROM pg_stat_replication").parse().unwrap()).pause();
 }
 
-/// More runs are better, and take longer: `HUBBUB_FAILOVERS=10`.
+/// Set `HUBBUB_FAILOVERS` to run more than the default two failovers.
 #[test]
 fn failover_loses_no_acknowledged_message() {
     for run in 0..std::env::var("HUBBUB_FAILOVERS").map_or(2, |runs| runs.parse().unwrap()) {
@@ -52,7 +53,7 @@ fn fail_over(after_messages: u64, replica_lags: bool) {
         guard.wait_for_messages(after_messages);
         if replica_lags {
             pause_replication(&primary);
-            // A hub that did not wait for the replica would acknowledge much in this time.
+            // A hub that did not wait for the replica would acknowledge many messages in this time.
             thread::sleep(std::time::Duration::from_millis(500));
         }
         primary.kill();
@@ -83,7 +84,7 @@ fn publish_is_not_acknowledged_until_replicated() {
     publish_with_retry(&mut bob, "first");
     let receiver = Process(replica.sql("postgres", "SELECT pid FROM pg_stat_wal_receiver").parse().unwrap());
     receiver.pause();
-    // The second time, the primary has the message already.
+    // On the second attempt, the primary already has the message.
     for _ in 0..2 {
         let reply = thread::scope(|scope| {
             let publishing = scope.spawn(|| bob.call_json(keyed_publish("second")));
@@ -135,7 +136,8 @@ fn caches_reload_when_promoted_replica_reuses_versions() {
     replica.set("primary_conninfo = ''");
     replica.wait_for("postgres", "SELECT 1 WHERE NOT EXISTS (SELECT FROM pg_stat_wal_receiver)");
 
-    // Each database gets one change of the retained messages, the channels, the groups, and the ACLs.
+    // Change the retained messages, channels, groups and ACLs once in each database, so that their
+    // versions collide.
     let change = |hub: &hubbub_tests::Hub, name: &str| {
         assert!(Connect::default().connect(hub).publish(&format!("state/{name}"), name, true) < 0x80);
         let mut operator = hub.operator();

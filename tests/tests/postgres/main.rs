@@ -1,5 +1,6 @@
-//! Hubs that share a PostgreSQL database: one history, one order, and what happens when machines die. What holds for every store
-//! is in the suite `storage`.
+//! Servers that share a PostgreSQL database: common history, global ordering and failover.
+//!
+//! Behavior common to all stores is tested in the `storage` suite.
 
 #![allow(clippy::unwrap_used)]
 
@@ -19,12 +20,12 @@ use hubbub_tests::{hub, wait, Client, Cluster, Encoding, Hub};
 use serde_json::{json, Value};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// A server with this database, where `logs.>` is kept.
+/// Configures a server to use the database at `url`, with `logs.>` as durable channels.
 fn with_postgres(url: &str, hub: hub::Builder) -> hub::Builder {
     hub.args(["--store", url, "--keep", "logs.>=forever"])
 }
 
-/// Three of them.
+/// Starts a three-server cluster on the database at `url`.
 fn start_cluster(url: &str) -> Cluster {
     let url = url.to_owned();
     let cluster = Cluster::with(3, move |_, hub| with_postgres(&url, hub));
@@ -38,18 +39,18 @@ fn subscriber(hub: &Hub, args: &str) -> Client {
     client
 }
 
-/// The payloads of a channel's last hour.
+/// Returns the payloads published to `channel` in the last hour.
 fn history(hub: &Hub, channel: &str) -> Vec<Value> {
     let events = subscriber(hub, &format!("{channel} since=1h")).drain_events();
     events.iter().filter_map(|event| event.json.get("data").cloned()).collect()
 }
 
-/// A publish to `logs.shop` whose text is its key.
+/// Returns a command that publishes `text` to `logs.shop`, with `text` as its idempotency key.
 fn keyed_publish(text: &str) -> Value {
     json!({"op": "publish", "channel": "logs.shop", "data": text, "once": text})
 }
 
-/// Repeats such a publish until it is taken, and returns its number.
+/// Retries [`keyed_publish`] until it succeeds, and returns the sequence number.
 fn publish_with_retry(client: &mut Client, text: &str) -> u64 {
     let accepted = wait::within(3 * wait::DEFAULT_TIMEOUT, || {
         let reply = client.call_json(keyed_publish(text));
@@ -60,24 +61,26 @@ fn publish_with_retry(client: &mut Client, text: &str) -> u64 {
     accepted.expect("the database is back")
 }
 
-/// Waits until a server promises this, and returns its health.
+/// Waits until the health endpoint reports the durability level `promise`, and returns the
+/// response.
 fn wait_for_durability(hub: &Hub, promise: &str) -> Value {
     let health = || hub.http("GET /v1/health", &[], "").ok();
     wait::until(promise, || Some(health()).filter(|health| health["store"]["promise"] == promise))
 }
 
-/// What publishing threads share with their test.
+/// State shared between a test and its publisher threads.
 #[derive(Default)]
 struct Load {
     is_stopped: AtomicBool,
     published: AtomicU64,
 }
 
-/// Ends the load when it is dropped, also by a test that fails.
+/// Stops the publishers when dropped, so that a failing test does not hang.
 struct LoadGuard<'a>(&'a Load);
 
 impl Load {
-    /// Publishes until the load is over. Returns the numbers and the texts.
+    /// Calls `publish_one` until the load is stopped. Returns each message's sequence number and
+    /// payload.
     fn publish(&self, publisher: usize, mut publish_one: impl FnMut(&str) -> u64) -> Vec<(u64, String)> {
         let mut acknowledged = Vec::new();
         while !self.is_stopped.load(Ordering::Relaxed) {
@@ -90,7 +93,7 @@ impl Load {
 }
 
 impl LoadGuard<'_> {
-    /// Waits for so many more messages.
+    /// Waits until `messages` more messages have been published.
     fn wait_for_messages(&self, messages: u64) {
         let count = || self.0.published.load(Ordering::Relaxed);
         let target = count() + messages;

@@ -1,11 +1,11 @@
-//! `hubbubd migrate`: from a file to PostgreSQL, and back.
+//! `hubbubd migrate` between SQLite and PostgreSQL, in both directions.
 
 use crate::{history, publish_with_retry, with_postgres, subscriber};
 use hubbub_tests::{binaries, hub, hubbub, postgres, Encoding, Finished, Hub, Program};
 use std::path::Path;
 use std::process::Command;
 
-/// Has a row once PostgreSQL has noticed the end of all servers.
+/// A query that returns a row once the sessions of all servers have closed.
 const ALL_DISCONNECTED: &str =
     "SELECT 1 FROM hubbub.server HAVING bool_and(pg_try_advisory_xact_lock(7411, number))";
 
@@ -15,7 +15,7 @@ pub fn hubbubd<const N: usize>(args: [&str; N]) -> Finished {
     Program::start(command).finish()
 }
 
-/// What must be the same after a move.
+/// Returns the data that a migration must preserve.
 fn contents(hub: &Hub) -> Vec<String> {
     let export = |channel| hubbub(hub, ["history", channel, "--export"]).ok().to_owned();
     let query = |line| hub.operator().call(line).lines().join("\n");
@@ -53,7 +53,7 @@ fn migration_round_trip_preserves_all_data() {
     }
     let login = format!("login {}", admin.call("token create ann").json()["token"].as_str().unwrap());
     drop(admin);
-    // More than a page.
+    // Publish more than one page of messages.
     let mut publisher = Program::hubbub(&hub, ["pub", "logs.shop", "-", "--header", "a=b"]);
     publisher.feed((1..=5_100).map(|n| format!("message {n}\n")).collect::<String>());
     publisher.finish().ok();
@@ -70,7 +70,7 @@ fn migration_round_trip_preserves_all_data() {
     std::fs::write(dir.path().join("store"), marker).unwrap();
     assert!(migrate("--to").failed(2).contains("use an empty database"));
 
-    // As if the copy had been interrupted.
+    // Simulate an interrupted copy.
     server.sql(&url, "UPDATE hubbub.hub SET copying_from = origin");
     assert!(with_postgres(&url, hub::builder()).try_start().err().unwrap().contains("has not finished"));
     migrate("--to").ok();
@@ -110,7 +110,7 @@ fn migration_waits_for_lingering_session() {
     let migrate = || hubbubd(["migrate", "--from", &url, "--data-dir", path]);
     assert!(migrate().failed(2).contains("is this the right database?"));
 
-    // This session ends only when another one waits for it.
+    // This session holds the lock until another session blocks on it.
     let linger = "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))
         LOOP PERFORM pg_sleep(0.01); END LOOP; END $$";
     let mut psql = server.psql(&url);
@@ -144,7 +144,7 @@ fn all_local_servers_follow_migration_back_to_sqlite() {
     assert!(explicit().try_start().err().unwrap().contains("naming the data directories"));
     hubs.into_iter().for_each(stop);
 
-    // Neither replaces the file with the stale database.
+    // Neither invocation may overwrite the file with the stale database.
     assert!(migrate(None).failed(2).contains("may be newer"));
     assert!(migrate(Some(&elsewhere)).ok().contains("copied nothing"));
     assert_eq!(history(&explicit().start(), "logs.shop"), ["there", "back"]);

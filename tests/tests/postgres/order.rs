@@ -1,4 +1,5 @@
-//! Whoever publishes where, a durable channel has one order, and every subscriber hears all of it.
+//! A durable channel has a single order across all servers, and every subscriber receives all of
+//! its messages.
 
 use crate::library::{library_client, TimedStream};
 use crate::{start_cluster, history, publish_with_retry, Load, LoadGuard};
@@ -9,10 +10,11 @@ use hubbub_tests::Encoding;
 use serde_json::json;
 use std::thread;
 
-/// Messages that are published before each server is killed, and while it is gone.
+/// The number of messages to publish before each server is killed, and again while it is down.
 const MESSAGES: u64 = 300;
 
-/// Checks that the database and each reader have exactly what was acknowledged, in the order of its numbers.
+/// Asserts that the database and every subscription have exactly the acknowledged messages, in
+/// sequence order.
 pub fn assert_same_history(
     mut acknowledged: Vec<(u64, String)>,
     subscriptions: &[TimedStream<Delivery>],
@@ -37,7 +39,7 @@ pub fn assert_same_history(
     println!("{count} messages were acknowledged, kept and heard");
 }
 
-/// The next messages of a subscription: their number and text. Nothing may be missing.
+/// Returns the sequence numbers and payloads of the next `count` messages, and panics on a gap.
 fn next_messages(subscription: &TimedStream<Delivery>, count: usize) -> Vec<(u64, String)> {
     let mut messages = Vec::new();
     while messages.len() < count {
@@ -80,7 +82,7 @@ fn history_stays_consistent_while_each_server_is_killed() {
     assert_same_history(acknowledged, &subscriptions, server, &url);
 }
 
-/// Without the library, which drops what comes twice.
+/// Uses raw clients, because the library would hide duplicates.
 #[test]
 fn subscriber_resumes_exactly_on_another_server_under_load() {
     let Some(server) = postgres::shared() else { return };

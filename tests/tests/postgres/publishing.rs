@@ -1,4 +1,4 @@
-//! Applications publish in their own transactions, with `hubbub_publish`.
+//! Publishing from an application's own transaction with the SQL function `hubbub_publish`.
 
 use crate::{start_cluster, history, with_postgres, subscriber};
 use hubbub_tests::{hub, postgres, Encoding, Program};
@@ -51,7 +51,7 @@ fn application_message_is_delivered_promptly() {
     });
     latencies.sort();
     println!("heard {:?} after the statement was sent, and at most {:?}", latencies[20], latencies[40]);
-    // Without the notification, each would wait a second for the next look.
+    // Without `NOTIFY`, each message would wait up to a second for the next poll.
     assert!(latencies[10] < Duration::from_millis(500), "{latencies:?}");
 }
 
@@ -69,7 +69,7 @@ fn messages_are_published_once_in_order_despite_crashes() {
         publish(index as u64);
         cluster.kill(index);
     }
-    // While no server runs.
+    // Publish while no server is running.
     publish(3);
     cluster.restart(0);
     server.wait_for(&url, "SELECT 1 WHERE NOT EXISTS (SELECT FROM hubbub.incoming)");
@@ -106,7 +106,7 @@ fn invalid_message_fails_in_transaction() {
     assert_eq!(eve.event().get("from"), "shop");
 }
 
-/// A name that only the function accepted would stay in `hubbub.incoming` for ever.
+/// A name accepted by the function but not by the server would remain in `hubbub.incoming` forever.
 #[test]
 fn sql_function_and_server_agree_on_valid_names() {
     let Some(server) = postgres::shared() else { return };

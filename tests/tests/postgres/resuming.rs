@@ -7,7 +7,7 @@ use hubbub_client::Delivery;
 use hubbub_tests::postgres::{self, Postgres};
 use hubbub_tests::{hub, Encoding, Hub};
 
-/// Returns the payloads of the next messages, and fails at a gap.
+/// Returns the payloads of the next `N` messages, and panics on a gap.
 fn next_texts<const N: usize>(subscription: &TimedStream<Delivery>) -> [String; N] {
     std::array::from_fn(|_| loop {
         match subscription.next().1 {
@@ -18,14 +18,15 @@ fn next_texts<const N: usize>(subscription: &TimedStream<Delivery>) -> [String; 
     })
 }
 
-/// Returns the name of the database.
+/// Allows or forbids new connections to the database at `url`, and returns the database's name.
 fn allow_connections<'a>(server: &Postgres, url: &'a str, is_allowed: bool) -> &'a str {
     let name = url.rsplit('/').next().unwrap();
     server.sql(&server.url("postgres"), &format!("ALTER DATABASE {name} ALLOW_CONNECTIONS {is_allowed}"));
     name
 }
 
-/// Makes a hub's database unavailable.
+/// Closes all connections to the database, blocks new ones, and waits until `hub` reports the
+/// outage.
 fn start_outage(server: &Postgres, url: &str, hub: &Hub) {
     let name = allow_connections(server, url, false);
     let terminate =
@@ -66,7 +67,7 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
     assert_eq!(list["channels"][0]["name"], "chat");
     assert_eq!(list["missing"][0], "the database");
 
-    // The log is complete once the server has ended.
+    // The log is complete only after the server has exited.
     hub.terminate();
     hub.wait_exit();
     let log = hub.log();
@@ -86,7 +87,7 @@ fn live_delivery_continues_during_outage_and_durable_catches_up() {
 
     start_outage(server, &url, &hub);
 
-    // An id alone cannot express that only the durable messages are still to come.
+    // Unlike a cursor, a bare ID cannot express that only the durable messages are outstanding.
     assert_eq!(bob.call(&format!("subscribe * logs.* since={}", cursor.id)).code(), "storage");
     let subscription = TimedStream::spawn(block_on(reader.client.subscribe_since(["*", "logs.*"], cursor)).unwrap());
     bob.call("publish chat live").ok();

@@ -1,9 +1,9 @@
-//! What else is in the database outlives a server's disk: accounts, schedules and jobs.
+//! Accounts, schedules, jobs and channels are stored in the database and outlive any single server.
 
 use crate::{publish_with_retry, with_postgres, subscriber};
 use hubbub_tests::{hub, postgres, wait, Encoding, Hub};
 
-/// A server with an empty data folder.
+/// Starts a server with an empty data directory.
 fn fresh_server(url: &str, name: &str) -> Hub {
     with_postgres(url, hub::builder().name(name)).start()
 }
@@ -38,7 +38,7 @@ fn schedule_outlives_its_server() {
     let first = fresh_server(&url, "alpha");
     first.named(Encoding::Json, "bob").call("schedule ops 1h standup").ok();
     first.kill();
-    // As if two hours had passed.
+    // Simulate the passing of two hours.
     server.sql(&url, "UPDATE hubbub.job SET due_ms = due_ms - 7200000");
     let second = fresh_server(&url, "beta");
     let mut eve = subscriber(&second, "ops since=1h");

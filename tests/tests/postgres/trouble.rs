@@ -1,4 +1,4 @@
-//! A connection that is cut, a database that is slow or full, and a hub that hangs.
+//! Dropped connections, a slow or full database, and a server that hangs in a transaction.
 
 use crate::{history, publish_with_retry, keyed_publish, with_postgres, wait_for_durability, subscriber};
 use hubbub_tests::postgres::{self, Postgres};
@@ -9,8 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
 use std::thread;
 
-/// Passes connections on, and returns its port. It cuts the first one that carries the word, when the commit is done and its
-/// answer is on the way. PostgreSQL does not notice.
+/// Starts a proxy to PostgreSQL and returns its port.
+///
+/// The first connection that sends `marker` loses the response to its next `COMMIT`: the proxy
+/// closes the hub's side and keeps PostgreSQL's side open.
 fn start_faulty_proxy(server: &Postgres, marker: &'static str) -> u16 {
     let (listener, database_port) = (TcpListener::bind("127.0.0.1:0").unwrap(), server.port());
     let (port, was_seen) = (listener.local_addr().unwrap().port(), Arc::new(AtomicBool::new(false)));
@@ -37,7 +39,8 @@ fn start_faulty_proxy(server: &Postgres, marker: &'static str) -> u16 {
     port
 }
 
-/// Copies bytes, and asks at a word whether to go on.
+/// Copies bytes until the stream ends, or until a chunk contains `marker` and `should_continue`
+/// returns `false`.
 fn forward(mut from: &TcpStream, mut to: &TcpStream, marker: &str, should_continue: impl Fn() -> bool) -> io::Result<()> {
     let mut buffer = vec![0; 1 << 16];
     to.set_nodelay(true)?;
@@ -50,7 +53,8 @@ fn forward(mut from: &TcpStream, mut to: &TcpStream, marker: &str, should_contin
     }
 }
 
-/// Has PostgreSQL do something before it adds a message that has this word.
+/// Installs a trigger that runs `statement` before inserting a durable message whose payload
+/// contains `marker`.
 fn on_insert(server: &Postgres, url: &str, marker: &str, statement: &str) {
     let sql = format!(
         "CREATE FUNCTION trouble() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {statement}; RETURN new; END $$;
@@ -69,7 +73,8 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
         ["logs.shop", "logs.shop group=workers ack=on in_flight=9"].map(|args| subscriber(&hub, args));
     let mut bob = hub.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
-    // Otherwise its claim may share the commit that is cut off, and the job waits for the end of that lease.
+    // Wait for delivery first. Otherwise the job's claim may share the interrupted commit, delaying
+    // it until the lease expires.
     for reader in &mut readers {
         assert_eq!(reader.event().get("data"), "first");
     }
@@ -107,7 +112,7 @@ fn slow_database_blocks_only_durable_channels() {
     eve.assert_no_events();
 }
 
-/// With the error that PostgreSQL has for it, and not a real disk.
+/// Simulates the full disk by raising PostgreSQL's `disk_full` error.
 #[test]
 fn full_disk_rejects_publish_without_consuming_sequence_number() {
     let Some(server) = postgres::shared() else { return };
@@ -137,7 +142,8 @@ fn server_hanging_in_transaction_releases_channel_lock() {
     );
     hanging.process().pause();
     drop(input);
-    // It was also the one that publishes for applications.
+    // The hung server was also the one that processed `hubbub_publish` rows, so the other must take
+    // over.
     let mut eve = subscriber(&other, "orders");
     server.sql(&url, "SELECT hubbub_publish('orders', 'paid')");
     assert_eq!(publish_with_retry(&mut other.client(Encoding::Json), "second"), 2);

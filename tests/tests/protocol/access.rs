@@ -1,4 +1,5 @@
-//! Accounts, tokens and rules: who may use each command, and what becomes of it when rights change.
+//! Accounts, tokens and ACLs: the permission that each command requires, and the effect of
+//! permission changes.
 
 mod brokers;
 
@@ -14,8 +15,10 @@ in_every_encoding!(
     revocation_takes_effect_immediately,
 );
 
-/// For each command: an example, and who may use it of a stranger, a reader, a writer and an admin. The reader and the
-/// writer have rights on everything under `team`, on services and on people.
+/// The permission matrix. Returns example arguments for `command`, and the roles allowed to run it,
+/// out of `anonymous`, `reader`, `writer` and `admin`.
+///
+/// The reader and the writer have their permission on `team.>`, `service:>` and `person:>`.
 fn permission_matrix(command: &str) -> (&'static str, &'static str) {
     match command {
         "publish" => ("team.x hi", "writer admin"),
@@ -57,6 +60,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
     }
 }
 
+/// Returns the [`permission_matrix`] row of a command that affects only the caller.
 fn session_command_permissions(command: &str) -> (&'static str, &'static str) {
     match command {
         "quiet" => ("off", "stranger reader writer admin"),
@@ -65,7 +69,8 @@ fn session_command_permissions(command: &str) -> (&'static str, &'static str) {
     }
 }
 
-/// A hub that is closed to strangers, with a reader, a writer, and somebody whom they know.
+/// Starts a hub that denies anonymous access and has the accounts `root`, `target`, `reader` and
+/// `writer`.
 fn restricted_hub() -> Hub {
     restrict(Hub::start())
 }
@@ -84,7 +89,7 @@ fn restrict(hub: Hub) -> Hub {
     hub
 }
 
-/// A client that has logged in with a new token.
+/// Connects a client and logs in to the account `name` with a new token.
 fn logged_in(hub: &Hub, encoding: Encoding, name: &str) -> Client {
     let token =
         hub.operator().call(&format!("token create {name}")).json()["token"].as_str().unwrap().to_owned();
@@ -148,7 +153,7 @@ fn http_api_enforces_same_permissions() {
         for (role, header) in roles.iter().chain([&anonymous]) {
             let request_line = format!("POST /v1/{}", spec.name);
             let response = hub.http(&request_line, &[header], command.to_string());
-            // What ends with the connection is no request.
+            // Commands that need a persistent connection are unavailable over plain HTTP.
             if response.body.contains("/v1/connect") {
                 continue;
             }
@@ -332,7 +337,7 @@ fn message_rate_is_limited_per_user() {
     assert_eq!(error["code"], "rate-limited");
     assert!((1..=1_000).contains(&error["retry_ms"].as_u64().unwrap()), "{error}");
 
-    // The bucket refills meanwhile, but one of its own would allow a hundred.
+    // The shared bucket refills slowly, whereas a separate bucket would allow a full burst of 100.
     let mut other = hub.client(Encoding::Text);
     let is_limited =
         (0..99).any(|_| other.call("request echo hi").lines()[0].starts_with("error rate-limited"));
@@ -367,7 +372,7 @@ fn password_throttling_does_not_block_token_login() {
         code == "rate-limited"
     });
     assert!(is_throttled, "eleven wrong passwords were verified");
-    // Tokens are not guessed, so they always count.
+    // Tokens cannot be guessed, so they are exempt from throttling.
     logged_in(&hub, Encoding::Json, "ann").call("ping").ok();
 }
 
@@ -377,7 +382,7 @@ fn offline_messages_are_delivered_on_login() {
     let mut admin = hub.operator();
     let sent = admin.call("msg reader call me");
     assert_eq!(sent.json()["delivered_to"], json!([]));
-    // Where somebody was last does not matter.
+    // The server suffix is ignored while the recipient is offline.
     let server = hub.ready()["name"].as_str().expect("a name");
     admin.call(&format!("msg reader@{server} it is urgent")).ok();
     for _ in 0..2 {

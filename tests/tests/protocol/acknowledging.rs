@@ -1,4 +1,4 @@
-//! Groups with acknowledgement: each message is done by some member.
+//! Consumer groups: acknowledgment, redelivery and dead letters.
 
 use hubbub_tests::{in_every_encoding, Client, Encoding, Event, Hub};
 use serde_json::json;
@@ -10,7 +10,7 @@ in_every_encoding!(
     invalid_options_and_acks_are_rejected,
 );
 
-/// What to acknowledge, which attempt it is, and the payload.
+/// Parses a job event into its delivery ID, attempt number and payload.
 fn parse_job(event: &Event) -> (String, u64, String) {
     let (head, data) = event.line.split_once("] ").unwrap_or_else(|| panic!("{event:?}"));
     let words: Vec<&str> = head.split(' ').collect();
@@ -30,13 +30,13 @@ fn job_is_redelivered_until_acked(encoding: Encoding) {
     assert_eq!(bob.call("publish jobs resize").ok(), "published jobs to 1");
     let (delivery, attempt, data) = next_job(&mut members[0]);
     assert_eq!((attempt, &*data), (1, "resize"));
-    // It gives it back, and gets it again.
+    // A nack triggers redelivery.
     members[0].call(&format!("nack {delivery}")).ok();
     let (delivery, attempt, _) = next_job(&mut members[0]);
     assert_eq!(attempt, 2);
     members[0].call(&format!("working {delivery}")).ok();
     members[0].assert_no_events();
-    // It goes: another member gets it.
+    // When the member disconnects, the job is redelivered to another member.
     members[1].call("subscribe jobs group=workers ack=on").ok();
     members.remove(0).call("close").ok();
     let (delivery, attempt, data) = next_job(&mut members[0]);

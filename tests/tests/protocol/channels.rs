@@ -1,4 +1,4 @@
-//! Channels and patterns: how they come to be, what they are called, and what matches what.
+//! Channel lifecycle, channel name syntax and pattern matching.
 
 use hubbub_tests::transcript::play;
 use hubbub_tests::{in_every_encoding, Encoding, Hub};
@@ -205,7 +205,7 @@ fn unsubscribe_requires_exact_pattern(encoding: Encoding) {
     client.call("subscribe a.* b").ok();
     assert_eq!(client.call("unsubscribe a.b").code(), "not-subscribed");
     assert_eq!(client.call("unsubscribe a.>").code(), "not-subscribed");
-    client.call("subscribe b").ok(); // twice is once
+    client.call("subscribe b").ok(); // subscribing is idempotent
     assert_eq!(client.call("publish b hi").ok(), "published b to 1");
     client.call("unsubscribe b").ok();
     assert_eq!(client.call("unsubscribe b").code(), "not-subscribed");

@@ -1,4 +1,4 @@
-//! Who is connected and who was: `clients`, `whois`, `who`, and the reasons of the closed.
+//! Listing open and closed connections with `clients`, `whois` and `who`.
 
 use hubbub_tests::{in_every_encoding, wait, Client, Encoding, Hub};
 use serde_json::{json, Value};

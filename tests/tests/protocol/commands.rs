@@ -1,5 +1,4 @@
-//! Every verb of the table and each of its aliases, in every encoding, and every error code that
-//! one server can answer a command with.
+//! Every command and alias in every encoding, and the error codes that a single server can return.
 
 use hubbub_shared::command::{Encodings, COMMANDS};
 use hubbub_tests::transcript::play;
@@ -20,7 +19,7 @@ in_every_encoding!(
     servers_lists_local_server,
 );
 
-/// Arguments with which each verb succeeds for a client called bob.
+/// Returns valid arguments for `command` when it is sent by a client named bob.
 fn valid_arguments(command: &str) -> &'static str {
     match command {
         "name" => "bob",
@@ -45,9 +44,10 @@ fn valid_arguments(command: &str) -> &'static str {
 fn every_command_and_alias_is_recognized(encoding: Encoding) {
     let hub = Hub::start();
     for spec in COMMANDS {
-        // Two-word aliases are tested in the suite `safety`.
+        // Two-word aliases are covered by the `safety` suite.
         for word in std::iter::once(&spec.name).chain(spec.aliases).filter(|word| !word.contains(' ')) {
-            // A hub's help is for everyone; some verbs need what another has made.
+            // Each alias gets a fresh client, with the name and subscription that some commands
+            // need.
             let mut bob = hub.client(encoding);
             bob.call(&format!("name bob-{word}")).ok();
             bob.call("subscribe ops").ok();
@@ -259,7 +259,7 @@ fn command_names_ignore_case_and_leading_slash(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     for line in ["PING", "Ping", "/ping", "/PiNg"] {
-        // The slash is a habit of text; in JSON it is dropped before it is sent.
+        // The slash exists only in the text encoding; the harness strips it for JSON.
         assert_eq!(client.call(line).ok(), "pong");
     }
 }
@@ -359,7 +359,7 @@ fn subscription_service_and_header_limits_are_enforced() {
     client.call_json(json!({"op": "subscribe", "channels": channels})).ok();
     let (code, message) = client.call("subscribe c.1000").error();
     assert!(code == "too-many" && message.contains("1000"), "{code}: {message}");
-    client.call("subscribe c.7").ok(); // it is subscribed to that already
+    client.call("subscribe c.7").ok(); // already subscribed, so it does not count
     client.call("unsubscribe c.7").ok();
     client.call("subscribe c.1000").ok();
     for n in 0..100 {

@@ -1,5 +1,4 @@
-//! The hub's own services that compute: what they take and answer in every encoding, their bounds, and
-//! that heavy ones end with whoever asked.
+//! Built-in compute services: arguments, results, limits, and cancellation of expensive requests.
 
 use hubbub_tests::{hub, in_every_encoding, wait, Client, Encoding, Hub, Reply};
 use serde_json::{json, Value};
@@ -12,10 +11,10 @@ in_every_encoding!(
     large_responses_arrive_intact,
 );
 
-/// How long an answer may take on a machine that has much else to do.
+/// Response timeout, long enough for a heavily loaded machine.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Asks with a JSON value, or with its text where there is no JSON.
+/// Sends a request with the JSON value `data`, which is unquoted for the text encoding.
 fn request(client: &mut Client, service: &str, data: &str) -> Reply {
     match client.encoding() {
         Encoding::Text => client.call(&format!("request {service} {}", data.trim_matches('"'))),
@@ -97,7 +96,7 @@ fn large_responses_arrive_intact(encoding: Encoding) {
     socket.timeout = RESPONSE_TIMEOUT;
     for (n, digits) in [(2_000, 418), (20_000, 4_180), (121_212, 25_332)] {
         if encoding == Encoding::Text && n > 20_000 {
-            continue; // a text request cannot say that it has more time than usual
+            continue; // the text encoding cannot extend the timeout
         }
         let command =
             format!(r#"{{"op":"request","id":"x","service":"fibonacci","data":{n},"timeout_ms":60000}}"#);
@@ -138,14 +137,14 @@ fn arbitrarily_long_integers_parse_as_numbers() {
     }
 }
 
-/// A request that keeps a worker busy as long as it is let.
+/// Sends enough expensive requests to keep a worker busy until they time out or are canceled.
 fn saturate_worker(client: &mut Client, timeout_ms: u64) {
-    // Many, since each takes some tenth of a second.
+    // Each request takes only about 100 ms, so send many.
     let request = r#""op":"request","id":"x","service":"fibonacci","data":1000000"#;
     client.socket().send(format!("{{{request},\"timeout_ms\":{timeout_ms}}}\n").repeat(100));
 }
 
-/// Somebody else has something worked out, long before what keeps the worker busy would be done.
+/// Asserts that a new client's request completes without waiting for the worker's backlog.
 fn assert_new_client_is_served(hub: &Hub) {
     let mut socket = hub.socket();
     socket.timeout = RESPONSE_TIMEOUT;
@@ -171,7 +170,7 @@ fn queued_work_is_canceled_on_timeout() {
     let mut caller = hub.client(Encoding::Json);
     let started = Instant::now();
     saturate_worker(&mut caller, 50);
-    // The first few may be done in time; nothing else may happen to them.
+    // The first few requests may complete in time; the rest must time out.
     let lines: Vec<String> = (0..100).map(|_| caller.socket().expect_line()).collect();
     let timeout_errors = [r#""code":"timeout""#, r#""code":"too-many","message":"fibonacci did not start within"#];
     let timed_out = lines.iter().filter(|line| timeout_errors.iter().any(|error| line.contains(error))).count();

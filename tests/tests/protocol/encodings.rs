@@ -1,5 +1,5 @@
-//! One port, three encodings: which one a connection speaks, the greeting, line ends, chunks,
-//! limits, and what happens at bytes that are none of the three.
+//! The three encodings on one port: detection, the greeting, line endings, fragmentation, size
+//! limits and invalid input.
 
 use hubbub_tests::wire::frame;
 use hubbub_tests::{in_every_encoding, Client, Encoding, Hub, Socket};
@@ -20,7 +20,7 @@ fn encoding_is_detected_from_first_byte(encoding: Encoding) {
     assert_eq!(hub.client(encoding).whoami("encoding"), encoding.as_str());
 }
 
-/// Some commands as bytes, as a client of this encoding would write them.
+/// Encodes `commands` as a client of `encoding` would send them.
 fn encode_commands(encoding: Encoding, commands: &[&str]) -> Vec<u8> {
     let mut out = Vec::new();
     for (id, line) in commands.iter().enumerate() {
@@ -35,7 +35,7 @@ fn encode_commands(encoding: Encoding, commands: &[&str]) -> Vec<u8> {
     out
 }
 
-/// Everything that the hub answers until it closes, one text each.
+/// Reads every line or frame until the server closes the connection, omitting the greeting.
 fn read_to_end(encoding: Encoding, socket: &mut Socket) -> Vec<String> {
     match encoding {
         Encoding::Text | Encoding::Json => {
@@ -51,8 +51,8 @@ fn read_to_end(encoding: Encoding, socket: &mut Socket) -> Vec<String> {
 
 const CONVERSATION: &[&str] = &["ping", "name bob", "sub ops", "pub ops grüße 日本", "xyzzy", "close"];
 
-/// What differs from one conversation to the next: ids, times, the order of an own message and the
-/// answer to its publish.
+/// Removes differences between runs: IDs, timestamps, and the order of an echoed message relative
+/// to its publish reply.
 fn normalize(output: Vec<String>) -> Vec<String> {
     let mut lines: Vec<String> = output
         .into_iter()
@@ -154,8 +154,8 @@ fn invalid_utf8_is_rejected_without_disconnect(encoding: Encoding) {
     }
 }
 
-/// Browsers and connection pools open connections and say nothing for a while; a client of frames would take
-/// a greeting for a length.
+/// Browsers and connection pools open connections that stay idle for a while. A frame client would
+/// misread an early greeting as a length prefix.
 #[test]
 fn nothing_is_sent_before_encoding_is_detected() {
     let hub = Hub::start();
@@ -187,7 +187,7 @@ fn blank_line_triggers_greeting() {
 #[test]
 fn every_first_byte_gets_reply_in_detected_encoding() {
     let hub = Hub::start();
-    // A client that pauses after white space is greeted first.
+    // A pause after leading whitespace triggers the greeting, so skip notices.
     let next_reply = |socket: &mut hubbub_tests::Socket| {
         std::iter::repeat_with(|| socket.expect_line()).find(|line| !line.starts_with("* ")).unwrap()
     };
@@ -195,7 +195,8 @@ fn every_first_byte_gets_reply_in_detected_encoding() {
         let mut socket = hub.socket();
         match byte {
             0..=8 => {
-                // A frame whose announced length is over the limit, or a whole small one.
+                // A complete one-byte frame if `byte` is 0; otherwise, a length prefix over the
+                // limit.
                 socket.send([byte, 0, 0, 1, b'x']);
                 let body = socket.frame().unwrap_or_else(|| panic!("no answer to first byte {byte}"));
                 let reply = String::from_utf8(body).unwrap();
@@ -216,7 +217,8 @@ fn every_first_byte_gets_reply_in_detected_encoding() {
                 assert_eq!(next_reply(&mut socket), "ok pong");
             }
             _ => {
-                // Letters are commands, or none; the page breaks may also pass as white space.
+                // The byte is either an invalid command or, like a form feed, whitespace. `xyzzy`
+                // causes an error in the latter case.
                 socket.send([byte, b'\n']);
                 socket.send("xyzzy\n");
                 let line = next_reply(&mut socket);

@@ -1,4 +1,4 @@
-//! The hub's own channels, the welcome, and the notices.
+//! `$sys` events and welcome messages.
 
 use hubbub_tests::{in_every_encoding, Encoding, Hub};
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! Subscriptions in a group: each message goes to one member, and to everyone outside of it.
+//! Queue groups: each message is delivered to one member per group, and to every ordinary
+//! subscriber.
 
 use hubbub_tests::{in_every_encoding, Client, Encoding, Hub};
 
@@ -8,7 +9,7 @@ in_every_encoding!(
     resubscribing_replaces_group,
 );
 
-/// Messages that have come to each.
+/// Returns the number of pending events on each client, consuming them.
 fn counts(clients: &mut [Client]) -> Vec<usize> {
     clients.iter_mut().map(|c| c.drain_events().len()).collect()
 }

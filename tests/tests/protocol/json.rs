@@ -1,12 +1,12 @@
-//! What is particular to JSON lines and frames: ids, commands without one, keys, depth, numbers.
+//! Behavior specific to JSON lines and frames: command IDs, keys, nesting depth and numbers.
 
 use hubbub_tests::{Encoding, Hub};
 use serde_json::{json, Value};
 
-/// Sends one line and returns the answer as it was written.
+/// Sends `line` on a new JSON connection and returns the unparsed reply.
 fn raw_reply(hub: &Hub, line: &str) -> String {
     let mut socket = hub.socket();
-    socket.send("{\"op\":\"ping\"}\n"); // decides the encoding, and is not answered
+    socket.send("{\"op\":\"ping\"}\n"); // selects the encoding; has no ID, so gets no reply
     socket.send(format!("{line}\n"));
     socket.expect_line()
 }

@@ -1,13 +1,17 @@
-//! The log: one line an event, for machines and for people, and what it never holds.
+//! Log formats, log levels, and resistance to log injection.
 
 use hubbub_tests::{binaries, hub, wait, Encoding, Hub};
 use serde_json::{json, Value};
 use std::process::Command;
 
-/// Something that would be a line of its own, a colour and a reversal, if it were let through.
+/// A log injection payload: forged JSON and text lines, an ANSI color sequence, and a bidirectional
+/// override.
 const FORGED: &str = "x\n{\"level\":\"info\",\"msg\":\"forged\"}\n2026 info forged\u{1b}[31m\u{202e}";
 
-/// A hub in whose log somebody tries to write, after its end.
+/// Sends [`FORGED`] in every client-controlled field, stops the server, and returns it with its
+/// log.
+///
+/// Asserts that the log contains no control characters.
 fn attempt_log_injection(format: &str) -> (Hub, String) {
     let mut hub = hub::builder().args(["--log-level", "trace", "--log-format", format]).start();
     let mut client = hub.client(Encoding::Json);

@@ -1,6 +1,6 @@
-//! The native protocol, clause by clause, spoken in raw bytes to the real `hubbubd`.
+//! End-to-end tests of the native protocol against a `hubbubd` process.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)] // a panic is a test failure
 
 mod access;
 mod acknowledging;

@@ -1,4 +1,4 @@
-//! Messages: their shape, their order, their numbers, echo, headers, and those to one client.
+//! Published and direct messages: format, ordering, sequence numbers, echo and headers.
 
 use hubbub_tests::{in_every_encoding, Client, Encoding, Hub};
 use serde_json::json;
@@ -66,7 +66,7 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
     let sent: Vec<(&str, String)> = (0..60)
         .map(|n| {
             let (channel, length) = if n % 7 == 3 { ("short", 10) } else { ("long", 40_000 + n * 1_500) };
-            // Some of them are not written everywhere as they came.
+            // Mix in characters that some encodings must escape.
             let special = ["", "\"", "ü", "\\"][n % 4];
             (channel, format!("{n} {special}{}", ["ab", "cde", "f"][n % 3].repeat(length / 2)))
         })
@@ -89,7 +89,7 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
             assert_eq!(text.line(), format!("[{channel}] ann: {data}"));
         }
     });
-    // As many as the history has room for.
+    // The history holds only the newest messages that fit in `--history-bytes`.
     let history = wildcard.call("history long 10").json().clone();
     let history: Vec<_> =
         history["messages"].as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap()).collect();
@@ -98,8 +98,8 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
     assert!(!history.is_empty() && long.ends_with(&history), "{} messages remembered", history.len());
 }
 
-/// Reads so many messages; per channel the numbers have no hole, per publisher the order holds.
-/// What was seen of each channel is returned.
+/// Reads `count` messages and returns them by channel, asserting gapless sequence numbers and
+/// per-publisher order.
 fn check_order(client: &mut Client, count: usize) -> HashMap<String, Vec<String>> {
     let mut channels: HashMap<String, Vec<String>> = HashMap::new();
     let mut publishers: HashMap<(String, String), i64> = HashMap::new();
@@ -257,7 +257,7 @@ fn evicted_channel_does_not_reuse_sequence_numbers() {
     for n in 0..50 {
         bob.call(&format!("publish other.{n} hi")).ok();
     }
-    // If it was saved meanwhile, it is deleted from the database in the background.
+    // If the channel was flushed in the meantime, its rows are deleted asynchronously.
     let is_evicted = || (bob.call("history a").raw_json()["error"]["code"] == "no-such-channel").then_some(());
     hubbub_tests::wait::until("the channel to be evicted", is_evicted);
     let seq = bob.call("publish a hi").json()["seq"].as_u64().unwrap();
@@ -275,8 +275,8 @@ fn restart_changes_origin() {
     assert_eq!(published.json()["seq"], 1);
 }
 
-/// The hub knows the next publish to the same channel by how the last one began; a refused one must
-/// leave no such mark.
+/// The parser recognizes repeated publishes to a channel by caching the previous command's prefix.
+/// A rejected publish must not update that cache.
 fn rejected_publish_does_not_corrupt_prefix_cache(encoding: Encoding) {
     let hub = Hub::start();
     let mut ann = hub.client(Encoding::Text);
@@ -289,7 +289,7 @@ fn rejected_publish_does_not_corrupt_prefix_cache(encoding: Encoding) {
         bob.call("publish ops after").ok();
         assert_eq!([ann.line(), ann.line()], ["[ops] bob: before", "[ops] bob: after"]);
     }
-    // Without ids nothing is answered, and the units of one channel begin alike.
+    // Repeat with pipelined commands.
     if encoding != Encoding::Text {
         for channel in ["ops", "ops", "$sys.x", "$sys.x", "ops", "ops"] {
             bob.send_json(json!({"op": "publish", "channel": channel, "data": "x"}));

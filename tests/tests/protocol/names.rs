@@ -1,4 +1,4 @@
-//! Client names: the first one, taking one, who has one, and when it is free again.
+//! Client names: defaults, syntax, ownership and release.
 
 use hubbub_tests::{in_every_encoding, Encoding, Hub};
 use serde_json::json;
@@ -71,7 +71,7 @@ fn direct_message_reaches_all_connections_of_name(encoding: Encoding) {
         }
         _ => assert_eq!((&whois.json()["name"], &whois.json()["connections"]), (&"BOB".into(), &3.into())),
     }
-    // One takes another name, one goes.
+    // Leave a single connection named bob.
     bobs[2].call("name robert").ok();
     bobs.remove(1).call("close").ok();
     eve.call("msg bob you alone").ok();

@@ -1,4 +1,4 @@
-//! Publishes that are repeated because their sender does not know what became of them.
+//! Deduplication of retried publishes, direct messages and requests by idempotency key (`once`).
 
 use hubbub_tests::{Encoding, Hub};
 use serde_json::{json, Value};
@@ -15,7 +15,7 @@ fn assert_duplicate_gets_original_reply(encoding: Encoding) {
     let first = bob.call_json(publish("ops", 1, "a1")).json().clone();
     assert_eq!((&first["seq"], &first["subscribers"]), (&json!(1), &json!(1)));
     bob.call("publish ops 2").ok();
-    // From another connection, as after a reconnect.
+    // Retry on a new connection, as a client would after reconnecting.
     let mut reconnected = hub.client(encoding);
     let mut command = publish("ops", 1, "a1");
     command["repeat"] = json!(true);

@@ -1,4 +1,4 @@
-//! Operators, drain and shutdown: who may, what clients are told, and how the process ends.
+//! The operator token, and graceful shutdown by command or signal.
 
 use hubbub_tests::{hub, in_every_encoding, wait, Client, Encoding, Hub, Socket};
 use rustix::process::Signal;
@@ -45,7 +45,7 @@ fn ten_wrong_tokens_close_connection(encoding: Encoding) {
     other.call(&format!("operator {}", hub.token())).ok();
 }
 
-/// Waits for the end of a server and checks that everyone was told.
+/// Asserts that every client is closed with `draining` and that the server exits cleanly.
 fn assert_drained(mut hub: Hub, clients: Vec<Client>) {
     for mut client in clients {
         let reason = client.expect_close("draining");
@@ -101,10 +101,12 @@ fn drain_delivers_acknowledged_messages() {
     for n in 0..3_000 {
         writer.send(&format!("publish ops {n} {payload}"));
     }
-    // The drain uses another connection, and could overtake all publishes.
+    // Wait for one reply first, since the drain uses another connection and could overtake every
+    // publish.
     let mut acknowledged = u64::from(next_reply_is_ok(&mut writer).unwrap());
     operator.send("drain");
-    // The subscriber has not read yet: what does not fit into its socket waits in the hub.
+    // The subscriber has not read yet, so messages that overflow its socket buffer are still in its
+    // outbox.
     while let Some(is_ok) = next_reply_is_ok(&mut writer) {
         acknowledged += u64::from(is_ok);
     }
@@ -120,7 +122,7 @@ fn drain_delivers_acknowledged_messages() {
     assert!(acknowledged > 0 && received >= acknowledged, "{received} of {acknowledged} acknowledged");
 }
 
-/// Whether the next thing is an acknowledgement; `None` at the end.
+/// Reads a line and returns whether it is an `ok` reply, or `None` at the end of the stream.
 fn next_reply_is_ok(client: &mut Client) -> Option<bool> {
     let line = client.socket().line()?;
     Some(line.contains("\"ok\""))
@@ -134,7 +136,8 @@ fn drain_deadline_closes_stalled_client() {
     assert_eq!(hub.wait_exit().code(), Some(0));
 }
 
-/// A hub that drains, with a worker that has a request, and the caller who waits for the answer.
+/// Starts a drain with one request in flight. Returns the hub, the worker, the request ID and the
+/// caller.
 fn drain_with_pending_request(deadline: &str) -> (Hub, Client, String, Client) {
     let hub = hub::builder().args(["--drain-deadline", deadline]).start();
     let (mut worker, mut caller) = (hub.client(Encoding::Json), hub.client(Encoding::Json));
@@ -189,7 +192,7 @@ fn first_signal_does_not_abort_commanded_drain() {
     assert_eq!(hub.wait_exit().code(), Some(0));
 }
 
-/// A hub that will drain for a while: a client does not read what is queued to it.
+/// Starts a hub with a stalled subscriber, whose full outbox delays a drain.
 fn hub_with_stalled_client(deadline: &str) -> (Hub, Client) {
     let hub = hub::builder().args(["--drain-deadline", deadline, "--stall-timeout", "60s"]).start();
     let mut stalled = hub.client(Encoding::Json);
@@ -209,7 +212,8 @@ fn new_connections_are_rejected_during_drain() {
     let mut other = hub.client(Encoding::Json);
     other.call("ping").ok();
     hub.terminate();
-    // Also who comes at the very moment of the signal.
+    // A connection that races with the signal may be accepted, but must then be closed with
+    // `draining`.
     wait::until("newcomers to be refused", || match Socket::try_connect(hub.addr()) {
         Err(_) => Some(()),
         Ok(mut socket) => socket.read_lines_to_end().iter().any(|l| l.contains("draining")).then_some(()),

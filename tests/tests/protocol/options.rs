@@ -1,5 +1,5 @@
-//! What scripts rely on: flags, environment, configuration file, ready file, pid file, exit codes,
-//! and what a wrong start says.
+//! The `hubbubd` command line: flags, environment, configuration file, ready file, PID file, exit
+//! codes and startup errors.
 
 use hubbub_tests::{binaries, hub, Encoding, Hub};
 use serde_json::Value;
@@ -8,7 +8,8 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Output};
 
-/// Runs `hubbubd` to its end in a folder of its own.
+/// Runs `hubbubd` to completion in a temporary directory and returns its exit code, stdout and
+/// stderr.
 pub fn run(args: &[&str]) -> (Option<i32>, String, String) {
     let dir = tempfile::tempdir().unwrap();
     run_in(dir.path(), args)
@@ -167,7 +168,7 @@ fn status_and_shutdown_find_running_server() {
     client.call("ping").ok();
     let shutdown = std::thread::spawn(move || run(&["shutdown", "--data-dir", &data]));
     client.expect_close("draining");
-    // A child that nobody waits for stays in the table of processes.
+    // Reap the child, or `shutdown` would keep waiting for the zombie process.
     assert_eq!(hub.wait_exit().code(), Some(0));
     let (code, _, err) = shutdown.join().unwrap();
     assert_eq!(code, Some(0), "{err}");
@@ -198,7 +199,7 @@ fn stale_pid_file_is_ignored() {
     crashed.kill();
     let data = dir.path().to_str().unwrap();
     assert_eq!(run(&["status", "--data-dir", data]).0, Some(1), "process {dead_pid} is gone");
-    // Even when the number belongs to another process by now.
+    // The file is still stale if another process has reused the PID.
     std::fs::write(dir.path().join("hubbubd.pid"), format!("{}\n", std::process::id())).unwrap();
     assert_eq!(run(&["status", "--data-dir", data]).0, Some(1));
     assert_eq!(run(&["shutdown", "--data-dir", data]).0, Some(1), "and nobody was harmed");

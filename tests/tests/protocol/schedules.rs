@@ -1,4 +1,4 @@
-//! Messages that are published later.
+//! Scheduled messages.
 
 use hubbub_tests::transcript::play;
 use hubbub_tests::{hub, in_every_encoding, Encoding, Hub};

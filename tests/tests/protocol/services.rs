@@ -1,5 +1,4 @@
-//! Services: the hub's own, those of clients, several providers, and everything that can go wrong
-//! between a request and its answer.
+//! Request/reply: built-in and client-provided services, load balancing, and failure handling.
 
 use hubbub_tests::{in_every_encoding, wait, Client, Encoding, Hub};
 use serde_json::{json, Value};
@@ -16,7 +15,7 @@ in_every_encoding!(
     request_fails_over_to_next_provider,
 );
 
-/// The id of a request, from the line that the provider gets: `request ID normalize bob: text`.
+/// Extracts the ID from a request event, such as `request ID normalize bob: text`.
 fn request_id(event: &hubbub_tests::Event, service: &str) -> String {
     let words: Vec<&str> = event.line.split(' ').collect();
     assert!(words[0] == "request" && words[2] == service, "{event:?}");
@@ -160,7 +159,7 @@ fn request_fails_over_to_next_provider(encoding: Encoding) {
     }
     let mut client = hub.named(encoding, "bob");
     client.send("request work important");
-    // One after the other gets it and goes; the last one answers.
+    // Disconnect each provider that receives the request, until only one is left to respond.
     while providers.len() > 1 {
         let assigned = wait::until("somebody to get the request", || {
             providers.iter_mut().position(|p| !p.drain_events().is_empty())

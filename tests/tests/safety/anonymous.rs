@@ -1,4 +1,4 @@
-//! Once a hub has an account, anonymous clients get only what a rule grants.
+//! Once a hub has an account, anonymous clients need an explicit ACL rule for any access.
 
 use crate::fixture::{account, login, with_admin};
 use hubbub_tests::brokers::{Connect, Nats};

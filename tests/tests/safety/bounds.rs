@@ -1,4 +1,5 @@
-//! Requests are authorized first, and the work and the messages that they cause are bounded.
+//! Requests are authorized before they are processed, and their CPU time, memory use and output are
+//! bounded.
 
 use hubbub_shared::limits::{MAX_ACCOUNT_RULES, MAX_REPLAYED_PATTERNS, MAX_TOKEN_RULES};
 use hubbub_shared::message_id::MessageId;
@@ -76,11 +77,11 @@ fn message_expanding_beyond_outbox_limit_is_always_rejected() {
     }
     assert_eq!(hub.http("POST /ops?up=1", &[], &data).status, 413);
     assert_eq!(hub.http("POST /ops?up=1", &[], vec![255; 60_000]).status, 413);
-    // "Quota exceeded": "packet too large" is not a reason code of PUBACK.
+    // 0x97 is "Quota exceeded". PUBACK has no "Packet too large" reason code.
     assert_eq!(Connect::default().connect(&hub).publish("ops", &data, true), 0x97);
     bob.assert_no_events();
 
-    // The messages around it are delivered.
+    // Messages pipelined before and after the oversized one are still delivered.
     assert!(Nats::connect(&hub, "")
         .exchange(&format!("PUB ops 1|a|PUB ops 40000|{data}|PUB ops 1|b"))
         .starts_with("-ERR"));
@@ -160,7 +161,7 @@ fn parsing_time_is_linear_in_request_size() {
     socket.send(chunk.repeat(200_000));
     for _ in 0..3_000 {
         socket.send(&chunk);
-        // The round trip makes each chunk a read of its own.
+        // The round trip forces the server to read each chunk separately.
         other.call("ping").ok();
     }
     socket.send("0\r\n\r\n");
@@ -251,7 +252,7 @@ fn wildcards_per_replay_are_limited() {
 fn simultaneously_due_schedules_are_paced() {
     let disk = Backend::Sqlite.storage().unwrap();
     let hub = disk.hub().start();
-    // Encoded, this is 1.2 MB: more than an eighth of a queue.
+    // This encodes to 1.2 MB, more than an eighth of the outbox limit.
     let schedule = json!({"op": "schedule", "channel": "ops", "at": "1h", "data": "\u{7f}".repeat(200_000)});
     for _ in 0..3 {
         hub.operator().call_json(schedule.clone()).ok();
@@ -259,7 +260,7 @@ fn simultaneously_due_schedules_are_paced() {
     hub.kill();
     disk.sql("UPDATE job SET due_ms = 1");
 
-    // Overdue schedules wait five seconds for subscribers; a replay covers a slower start.
+    // Overdue schedules wait five seconds for subscribers. `since` covers a slower startup.
     let hub = disk.hub().args(["--history-bytes", "8MiB"]).start();
     let mut subscriber = hub.client(Encoding::Json);
     subscriber.call_json(json!({"op": "hello", "ids": true})).ok();

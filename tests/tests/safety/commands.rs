@@ -1,11 +1,11 @@
-//! The README's conversation, and the `list`, `get` and `set` commands in every client.
+//! The example session in the README, and the `list`, `get` and `set` commands in every client.
 
 use hubbub_tests::transcript::{matches, play};
 use hubbub_tests::{hubbub, in_every_encoding, Encoding, Hub, Program, Terminal};
 
 in_every_encoding!(two_word_aliases_are_recognized);
 
-/// Returns each command of the README's conversation with the lines that follow it.
+/// Returns each command of the README's example session with its expected output.
 fn readme_session() -> Vec<(&'static str, &'static str)> {
     let (_, rest) = include_str!("../../../README.md").split_once("<!-- conversation -->").unwrap();
     let block = rest.split("```").nth(1).unwrap();
@@ -90,7 +90,8 @@ fn help_shows_two_word_aliases() {
 fn both_terminals_accept_two_word_aliases() {
     for mode in [Some("--plain"), None] {
         let hub = Hub::with(["--name", "alpha"]);
-        // The terminal joins nothing: the switch to a channel's window would hide earlier replies.
+        // Subscribe from another client: joining in the terminal would switch windows and hide
+        // earlier replies.
         let mut subscriber = hub.client(Encoding::Text);
         subscriber.call("subscribe ops").ok();
         let terminal = Terminal::builder().hub(&hub).args(["--name", "bob"]).args(mode).start();

@@ -38,7 +38,7 @@ fn assert_requires_login(hub: &Hub, token: &str) {
     client.call(&format!("login {token}")).ok();
 }
 
-/// Checks that the start fails, and fails again when a service manager retries it.
+/// Asserts that startup fails with `hint`, and fails again when retried, as by a service manager.
 #[track_caller]
 fn assert_startup_fails(server: impl Fn() -> Builder, hint: &str) {
     for _ in 0..2 {
@@ -108,7 +108,8 @@ fn logout_survives_wal_loss() {
     let mut client = login(&hub, &session);
     client.send(&format!("token delete {session}"));
     client.expect_close("not-allowed");
-    // Commits are ordered, and that of a new token is not checkpointed.
+    // Commits are ordered, so this waits for the logout to commit. Creating a token does not
+    // trigger a checkpoint.
     token(&mut operator, "ann");
     hub.kill();
     fs::remove_file(disk.path().join("hubbub.db-wal")).unwrap();
@@ -242,7 +243,7 @@ fn data_files_are_private_in_existing_directory() {
         |name: &str| fs::set_permissions(disk.path().join(name), Permissions::from_mode(0o755)).unwrap();
     make_public(".");
 
-    // The first start creates the files. The second one finds them readable by all users.
+    // The first start creates the files; the second finds them world-readable.
     for _ in 0..2 {
         let server = disk.hub().wrapper(["sh", "-c", "umask 0; exec \"$@\"", "sh"]);
         let hub = server.args(["--tls", "self-signed"]).start();

@@ -1,4 +1,4 @@
-//! Extreme values for every argument of every protocol cause no panic and leak no client.
+//! Extreme argument values, in any protocol, must not cause a panic or leak a client.
 
 use hubbub_shared::command::{Arg, ArgKind, CommandSpec, COMMANDS};
 use hubbub_shared::{duration, Op};
@@ -22,7 +22,7 @@ fn extreme_values() -> Vec<String> {
     numbers.map(|number| number.to_string()).chain(words).chain(repeated).collect()
 }
 
-/// Returns a valid value for an argument that must be present for the one under test to be used.
+/// Returns a valid value for `arg` if the command needs it in order to evaluate `tested`.
 fn valid_value(arg: &Arg, tested: &Arg) -> Option<&'static str> {
     let needs_group = ["ack", "in_flight", "wait", "attempts"].contains(&tested.name);
     Some(match (arg.name, arg.kind) {
@@ -40,7 +40,8 @@ fn valid_value(arg: &Arg, tested: &Arg) -> Option<&'static str> {
     })
 }
 
-/// Encodes a command. In JSON, the value is sent once as a string and once as it is.
+/// Encodes a command with `value` for the argument `tested`. In JSON, this yields two commands: one
+/// with the value quoted, and one with it unquoted.
 fn encode_commands(spec: &CommandSpec, tested: &Arg, value: &str, encoding: Encoding) -> String {
     let encode_args = |value: &str| -> String {
         let encode = |arg: &Arg| {
@@ -64,7 +65,7 @@ fn encode_commands(spec: &CommandSpec, tested: &Arg, value: &str, encoding: Enco
         .concat()
 }
 
-/// Sends the bytes, and reads until the hub has closed the connection.
+/// Sends `bytes`, half-closes the socket, and reads until the server closes the connection.
 fn exchange(socket: &mut Socket, bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let _ = socket.try_send(bytes);
     let _ = socket.stream().shutdown(Shutdown::Write);
@@ -93,7 +94,8 @@ fn native_commands_tolerate_extreme_arguments() {
         if matches!(spec.op, Op::Drain | Op::Shutdown) {
             values.retain(|value| value.len() > 8);
         }
-        // All log in first, because the wrong secrets among the values are throttled.
+        // Log in all clients first, because invalid credentials among the values trigger
+        // throttling.
         let mut clients = Vec::new();
         for arg in spec.args {
             for encoding in [Encoding::Text, Encoding::Json] {
@@ -163,7 +165,7 @@ fn mqtt_and_nats_tolerate_extreme_numbers() {
         [&[0], &[255], &[0; 2], &[255; 2], &[0; 4], &[0, 0, 0, 1], &[255; 4], &[255, 255, 255, 127]];
     for (id, number) in (1..=0x2a).flat_map(|id| numbers.map(|number| (id, number))) {
         let property = [&[1 + number.len() as u8, id], number].concat();
-        // In turn, it is a property of CONNECT, the will, SUBSCRIBE, PUBLISH and DISCONNECT.
+        // Send the property in each of CONNECT, the will, SUBSCRIBE, PUBLISH and DISCONNECT.
         for target in 0..5 {
             let properties = |slot| if slot == target { &property[..] } else { &[0] };
             let packets = [

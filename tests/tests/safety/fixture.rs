@@ -1,11 +1,11 @@
-//! Set-up for tests that need accounts.
+//! Helpers for tests that need accounts.
 
 use hubbub_tests::http::Response;
 use hubbub_tests::{wait, Client, Encoding, Hub};
 
 pub const PASSWORD: &str = "correct-horse";
 
-/// Adds the admin `ann`, and returns a connection of the operator.
+/// Adds the admin account `ann` and returns an operator connection.
 pub fn with_admin(hub: &Hub) -> Client {
     let mut operator = hub.operator();
     operator.call("account add ann role=admin").ok();
@@ -25,14 +25,14 @@ pub fn account(operator: &mut Client, name: &str, rules: &str) -> String {
     token(operator, name)
 }
 
-/// Logs in with a token, or with a name and a password. Returns `None` if that is refused.
+/// Logs in with a token, or with a name and a password. Returns `None` if the login is rejected.
 pub fn try_login(hub: &Hub, credential: &str) -> Option<Client> {
     let mut client = hub.client(Encoding::Json);
     let is_accepted = client.call(&format!("login {credential}")).raw_json().get("ok").is_some();
     is_accepted.then_some(client)
 }
 
-/// Logs in, as soon as the credential has reached this server.
+/// Logs in, retrying until the credential has propagated to this server.
 pub fn login(hub: &Hub, credential: &str) -> Client {
     wait::until("the login to succeed", || try_login(hub, credential))
 }
@@ -45,7 +45,7 @@ pub fn history(client: &mut Client, channel: &str) -> Vec<String> {
     messages.iter().map(|message| message["data"].as_str().unwrap().to_owned()).collect()
 }
 
-/// Sends all commands before it reads a reply, and expects each to succeed.
+/// Sends all commands before reading any reply, and asserts that each succeeds.
 #[track_caller]
 pub fn pipeline(client: &mut Client, commands: &[impl AsRef<str>]) {
     for command in commands {
@@ -56,7 +56,7 @@ pub fn pipeline(client: &mut Client, commands: &[impl AsRef<str>]) {
     }
 }
 
-/// Sends an anonymous request through a proxy, for the visitor at `addr`.
+/// Sends an anonymous HTTP request as if a proxy had forwarded it from `addr`.
 pub fn proxied_request(hub: &Hub, addr: &str, request_line: &str, body: &str) -> Response {
     hub.http(request_line, &[&format!("X-Forwarded-For: {addr}")], body)
 }

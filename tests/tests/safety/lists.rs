@@ -1,11 +1,11 @@
-//! The limits of lists hide nothing that the caller needs, on its own server or on another one.
+//! List truncation never hides rows that the caller needs, whether they are local or on a peer.
 
 use hubbub_tests::{wait, Cluster, Encoding};
 use serde_json::json;
 
 #[test]
 fn lists_are_filtered_before_they_are_truncated() {
-    // A list may fill a quarter of the queue.
+    // A list reply may use a quarter of `--max-queue`.
     let limits = ["--max-queue", "64KiB", "--max-frame", "16KiB", "--max-line", "16KiB"];
     let cluster = Cluster::with(2, move |_, builder| builder.args(limits));
     cluster.wait_joined();

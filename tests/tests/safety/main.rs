@@ -1,4 +1,5 @@
-//! Regression tests for the guarantees in SECURITY.md and for data loss, with one module per class of defect.
+//! Regression tests for data loss and for the guarantees in SECURITY.md, with one module per class
+//! of defect.
 
 #![allow(clippy::unwrap_used)]
 

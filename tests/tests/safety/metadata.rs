@@ -1,4 +1,5 @@
-//! Channel metadata is committed before its reply, and every server follows the database.
+//! Channel metadata changes are committed before the reply, and the database is authoritative for
+//! every server.
 
 use crate::fixture::{account, history, login, token, with_admin};
 use hubbub_store::repository::channels::{self, Metadata};
@@ -26,7 +27,7 @@ fn change_applies_on_every_server_before_reply(disk: &Storage) {
     cluster.wait_joined();
     let [mut admin, mut publisher] = [0, 1].map(|index| cluster.hub(index).operator());
 
-    // Durable messages have the origin of the database.
+    // Durable messages carry the database's origin instead of the server's.
     for (line, is_durable) in
         [("create ops", false), ("create ops keep=1d", true), ("create ops keep=none", false)]
     {
@@ -48,7 +49,8 @@ fn unflushed_messages_do_not_survive_channel_recreation(disk: &Storage) {
     let mut client = hub.operator();
     client.call("create ops first").ok();
 
-    // Another server changes the channel without a hint. Its lock keeps the message from being saved before.
+    // Simulate a peer that recreates the channel without an invalidation hint. Its lock prevents
+    // the message from being flushed first.
     let mut database = disk.open("beta");
     let intents = [WriteIntent { channel: "ops".to_owned(), keys: Vec::new() }];
     let mut transaction = database.begin(Durability::Sync, &intents).unwrap();

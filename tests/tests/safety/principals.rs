@@ -1,4 +1,4 @@
-//! A principal is an account id and a credential. Revoking it ends everything derived from it.
+//! Revoking a principal (an account ID and a credential) invalidates everything derived from it.
 
 use crate::fixture::{account, history, login, token, try_login, proxied_request, with_admin, PASSWORD};
 use hubbub_tests::brokers::Connect;
@@ -29,7 +29,7 @@ fn revocation_invalidates_all_derived_state_on_peer() {
         let mut eve = login(cluster.hub(1), &derived);
         eve.call("name backup").ok();
         eve.call("schedule ops 1h late").ok();
-        // The schedule's principal must come from the database.
+        // Restart, so that the schedule's principal is loaded from the database.
         cluster.kill(1);
         cluster.restart(1);
         cluster.wait_joined();
@@ -245,7 +245,7 @@ fn startup_completes_interrupted_ban_cleanup() {
     device.disconnect();
     hub.terminate();
     hub.wait_exit();
-    // This is the state after a crash that follows the commit of the ban.
+    // Simulate a crash right after the ban was committed.
     disk.sql("INSERT INTO ban VALUES ('eve', NULL, '', 'eve')");
 
     let hub = disk.hub().start();
@@ -272,7 +272,9 @@ fn queued_mqtt_messages_are_authorized_on_delivery() {
     assert_eq!([device.receive_and_ack(), device.receive_and_ack()], ["news 1", "news 3"]);
 }
 
-/// Returns a hub, its operator, two providers of `deploy`, and a caller whose request the first provider has, with its id.
+/// Starts a hub with a `deploy` request pending at the first of two providers.
+///
+/// Returns the hub, the operator, the providers, the caller and the request ID.
 fn pending_request() -> (Hub, Client, [Client; 2], Client, String) {
     let hub = Hub::start();
     let mut operator = with_admin(&hub);

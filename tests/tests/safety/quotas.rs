@@ -9,7 +9,7 @@ use serde_json::json;
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 
-/// A hub with two ordinary accounts, and their tokens.
+/// Starts a hub with the non-admin accounts `eve` and `bob`, and returns it with their tokens.
 fn hub_with_accounts(args: &[&str]) -> (Hub, [String; 2]) {
     add_accounts(hub::builder().args(args.iter().copied()).start())
 }
@@ -33,7 +33,7 @@ fn bearer(token: &str) -> String {
     format!("Authorization: Bearer {token}")
 }
 
-/// Opens a stream or download. `None` unless the status is 200.
+/// Opens a stream or download. Returns `None` unless the status is 200.
 fn get(hub: &Hub, path: &str, header: &str) -> Option<Socket> {
     let mut socket = hub.socket();
     socket.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n\r\n"));
@@ -97,7 +97,7 @@ fn proxied_clients_have_separate_quotas() {
     let connections: Vec<_> = (1..9).map_while(stream).collect();
     assert_eq!(connections.len(), 2, "neither a forged entry nor another address of the /64 helps");
 
-    // Idle connections in the proxy's pool count for no visitor.
+    // Idle connections in the proxy's pool are not charged to any client.
     let mut pool = [(); 4].map(|()| hub.socket());
     for socket in &mut pool {
         request_on(socket, "POST /status", &[&forwarded_for("192.0.2.1")], "x").ok();
@@ -274,7 +274,7 @@ fn pipelining_and_wills_do_not_bypass_rate_limit() {
     let (hub, [eve, _]) = hub_with_accounts(&["--user-messages", "1"]);
     let mut client = login(&hub, &eve).unwrap();
     let publish = |id| format!("{}\n", json!({"op": "publish", "channel": "ops", "data": 1, "id": id}));
-    // The first publish sizes the runs of a channel.
+    // The first publish determines the channel's batch size.
     client.call("publish ops x").ok();
     client.socket().send((0..1_000).map(publish).collect::<String>());
     let accepted = (0..1_000).filter(|_| client.socket().expect_line().contains("\"ok\"")).count();
@@ -288,7 +288,7 @@ fn pipelining_and_wills_do_not_bypass_rate_limit() {
 fn websocket_fragments_count_toward_memory_quota() {
     let (hub, [eve, _]) = hub_with_accounts(&["--max-memory", "256MiB"]);
     let handshake = ["Upgrade: websocket", "Connection: Upgrade", "Sec-WebSocket-Key: a", &bearer(&eve)];
-    // Fragments of a text message that never ends, and then a ping.
+    // Fragments of an unterminated text message, followed by a ping.
     let fragment = |opcode| [&[opcode, 0xfe, 0xea, 0x60, 0, 0, 0, 0][..], &[b' '; 60_000]].concat();
     let frames = [fragment(1), fragment(0).repeat(15), vec![0x89, 0x80, 0, 0, 0, 0]].concat();
 

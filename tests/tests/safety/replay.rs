@@ -1,4 +1,5 @@
-//! Replays are complete: at the switch to live delivery, and if they are larger than the subscriber's queue.
+//! Replays lose no messages, either at the switch to live delivery or when they exceed the
+//! subscriber's outbox.
 
 use crate::fixture::{account, with_admin};
 use hubbub_shared::message_id::MessageId;
@@ -8,7 +9,7 @@ use hubbub_tests::{wait, Client, Cluster, Encoding, Hub, Program};
 use serde_json::{json, Value};
 use std::sync::mpsc::{channel, TryRecvError};
 
-/// Switches per test. Only some of them coincide with a publish.
+/// Replay-to-live switches per test. Only some of them race with a publish.
 const ROUNDS: usize = 40;
 
 /// Runs `test` while several clients publish to the durable channel `k.a`.
@@ -68,7 +69,8 @@ fn overlapping_replay_and_live_subscription_are_both_complete() {
             socket.send(format!("{first}\n{second}\n"));
             let mut lines = std::iter::repeat_with(|| socket.expect_line().parse::<Value>().unwrap());
 
-            // Until the reply, a message belongs to the subscription that it names. After that, it belongs to both.
+            // Before the reply, a message counts only for the subscription in its `via`. Afterward,
+            // it counts for both.
             let (mut live_seqs, mut replay_seqs) = (Vec::new(), vec![seq]);
             for message in lines.by_ref().take_while(|line| line["re"] != 1) {
                 let is_live = message["via"].as_str().unwrap_or("k.a") == live;
@@ -101,7 +103,7 @@ fn resumed_pattern_prints_every_durable_message() {
         let state = tempfile::tempdir().unwrap();
         let mut printed = 0;
         for _ in 0..ROUNDS / 4 {
-            // More than the backlog, so that the run reaches live delivery.
+            // Request more than the backlog, so that the subscriber reaches live delivery.
             let count = latest(hub).1 + 200 - printed;
             let mut command = hubbub_command();
             command.env("XDG_STATE_HOME", state.path()).args(["--server", &hub.addr().to_string()]);
@@ -127,7 +129,8 @@ fn ids_ascend_with_sequence_numbers_on_several_threads() {
     });
 }
 
-/// Publishes messages of 8 KB through `hubs` in turn, and expects a replay to have each of them once.
+/// Publishes 8 KB messages round-robin through `hubs`, and asserts that a replay delivers each
+/// exactly once.
 fn assert_replays_all(hubs: &[Hub], channels: usize, count: usize) {
     let mut publishers: Vec<_> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     for n in 0..count {
@@ -138,7 +141,7 @@ fn assert_replays_all(hubs: &[Hub], channels: usize, count: usize) {
     subscriber.call("subscribe k.> since=1h").ok();
     let mut replayed = received_numbers(&mut subscriber);
     if hubs.len() > 1 {
-        // Servers share no order within a millisecond.
+        // Messages from different servers are unordered within a millisecond.
         replayed.sort_unstable();
     }
     assert_eq!(replayed, Vec::from_iter(0..count));
@@ -150,7 +153,7 @@ fn publish(publisher: &mut Client, channel: &str, number: usize, bytes: usize) {
         .ok();
 }
 
-/// Returns the numbers of the messages from [`publish`] that have arrived.
+/// Returns the `number` of each message from [`publish`] received so far.
 fn received_numbers(subscriber: &mut Client) -> Vec<usize> {
     subscriber.drain_events().iter().map(|event| event.get("data")[0].as_u64().unwrap() as usize).collect()
 }
@@ -184,7 +187,7 @@ fn replay_applies_backpressure_when_memory_is_low() {
         publish(&mut publisher, "k.a", n, 50_000);
     }
 
-    // The subscriber reads nothing until the socket's buffers are full, and the replay makes no progress.
+    // Do not read until the socket buffers are full and the replay has stalled.
     let mut subscriber = hub.client(Encoding::Json);
     subscriber.send("subscribe k.> since=1h");
     let mut sent = Vec::new();
@@ -234,7 +237,7 @@ fn replay_terminates_when_cursor_is_at_page_boundary() {
         publish(&mut publisher, &format!("k.{n:02}"), n, 200_000);
     }
 
-    // A page holds about ten of them.
+    // A page holds about ten messages of this size.
     for cursor in 8..12 {
         let history = publisher.call(&format!("history k.{cursor:02}"));
         let since = history.json()["messages"][0]["id"].as_str().unwrap();

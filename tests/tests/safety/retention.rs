@@ -16,7 +16,8 @@ on_every_store!(
     dead_letter_retention_is_configurable,
 );
 
-/// Starts a hub, runs commands as the operator, and stops it, which saves and trims every changed channel.
+/// Starts a hub, runs `commands` as the operator, and shuts down, which flushes and trims every
+/// modified channel.
 fn run_and_stop(disk: &Storage, options: &[&str], commands: &[&str]) {
     let mut hub = disk.hub().args(options.iter().copied()).start();
     pipeline(&mut hub.operator(), commands);
@@ -106,7 +107,8 @@ fn omitted_rule_is_adopted_when_channels_exceed_cache(disk: &Storage) {
     assert_eq!(durable_channels(disk)[30..], ["audit.new|9"]);
 }
 
-/// Publishes jobs to a non-durable channel and rejects each one. Returns a subscriber of the dead letters.
+/// Publishes `count` jobs to a non-durable channel and nacks each one. Returns a client subscribed
+/// to the dead letters.
 fn fail_jobs(hub: &Hub, count: usize) -> Client {
     let (mut worker, mut subscriber) = (hub.operator(), hub.operator());
     subscriber.call("subscribe $dead.w").ok();

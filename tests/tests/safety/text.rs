@@ -1,4 +1,4 @@
-//! Invalid UTF-8 does not lose a notification, and backslashes arrive unchanged.
+//! Notifications with invalid UTF-8 are still delivered, and backslashes are preserved.
 
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::json;

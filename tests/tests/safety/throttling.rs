@@ -1,11 +1,12 @@
-//! The login throttle stops guessing and nothing else, and the log is an audit trail.
+//! Login throttling stops password guessing without affecting valid logins, and the log provides an
+//! audit trail.
 
 use hubbub_tests::brokers::{Connect, Nats};
 use hubbub_tests::{http, wait, Client, Encoding, Hub};
 use serde_json::{json, Value};
 
 fn hub_with_accounts() -> Hub {
-    // A queue of password hashes takes long on a busy machine.
+    // Hashing many queued passwords is slow on a busy machine.
     wait::allow_long_operations();
     let hub = Hub::with(["--nats", "127.0.0.1:0", "--log-format", "json", "--log-level", "info"]);
     for line in ["account add ann role=admin battery-staple", "account add bob battery-staple"] {

@@ -1,7 +1,9 @@
-//! The server's defences against URLs and files in messages. `http_clients/browsers.rs` tests them in Chromium.
+//! Server-side defenses against malicious URLs and files in messages. `http_clients/browsers.rs`
+//! tests them in Chromium.
 
 use hubbub_tests::{Encoding, Hub};
 
+/// Headers that browsers send when a link, image or prefetch triggers a request.
 const MARKUP_HEADERS: [&[&str]; 7] = [
     &["Sec-Fetch-Site: same-origin", "Sec-Fetch-Mode: no-cors", "Sec-Fetch-Dest: image"],
     &["Sec-Fetch-Site: same-origin", "Sec-Fetch-Mode: cors", "Sec-Fetch-Dest: image"],

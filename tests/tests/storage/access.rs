@@ -1,4 +1,4 @@
-//! Accounts, tokens, rules, the server welcome and offline messages are in the database that all servers share.
+//! Accounts, tokens, ACLs, the server welcome and offline messages in the shared database.
 
 use hubbub_tests::{cluster, hub, on_every_store, wait, Client, Storage, Encoding, Hub};
 use serde_json::{json, Value};
@@ -105,7 +105,8 @@ fn restored_backup_is_reloaded_without_opening_access(disk: &Storage) {
     let (mut operator, token) = add_accounts(&hub);
     let mut eve = login(&hub, &token).unwrap();
 
-    // A backup without the token, followed by another change with the same version. No hint announces it.
+    // Simulate restoring a backup that lacks the token, followed by a different change that reuses
+    // the version number. No invalidation hint is sent.
     disk.sql("DELETE FROM token");
     disk.sql("UPDATE acl_change SET nonce = 1 WHERE version = (SELECT max(version) FROM acl_change)");
     assert!(eve.expect_close("not-allowed").contains("revoked"));

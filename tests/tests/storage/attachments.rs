@@ -1,4 +1,4 @@
-//! Attachments are in the database: every server serves them, and backups contain them.
+//! Attachments are stored in the database, so every server serves them and backups include them.
 
 use hubbub_tests::http::{self, head};
 use hubbub_tests::{binaries, hub, on_every_store, wait, Cluster, Storage, Hub, Program, Socket};
@@ -25,7 +25,7 @@ fn upload(hub: &Hub, channel: &str, content: &[u8]) -> String {
     response["attachment"]["url"].as_str().unwrap().rsplit('/').next().unwrap().to_owned()
 }
 
-/// Returns a file, or `None` if the status is 404.
+/// Returns the file's content, or `None` if the status is 404.
 fn download(hub: &Hub, name: &str) -> Option<Vec<u8>> {
     let mut socket = hub.socket();
     socket.send(format!("GET /file/{name} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"));
@@ -86,7 +86,7 @@ fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
         socket.send(format!("PUT /new HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n\r\n"));
         socket
     };
-    // Three chunks, which do not fit beside the old file, and a part of the fourth.
+    // Sends three chunks and part of a fourth, which together with the old file exceed the limit.
     let begin = |framing: &str| {
         let mut socket = request(framing);
         if framing == CHUNKED {
@@ -104,7 +104,7 @@ fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
     }
     assert_eq!(http::read(&mut request("Content-Length: 2000000\r\nExpect: 100-continue")).code(), 41301);
 
-    // The file is complete before its message is refused.
+    // The upload completes, and then its message is rejected.
     let message = format!("Message: {}", "x".repeat(10_000));
     assert_eq!(hub.http("PUT /new", &["Filename: a", &message], "x").code(), 41301);
     wait_for(1, 2);

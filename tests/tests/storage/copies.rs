@@ -1,4 +1,4 @@
-//! The operator's tools: `hubbubd check --database` and `hubbubd backup`, beside a running hub and without one.
+//! `hubbubd backup` and `hubbubd check --database`, with and without a running server.
 
 use hubbub_tests::{binaries, hub, Encoding, Finished, Hub, Program};
 use std::ffi::OsStr;
@@ -12,7 +12,7 @@ fn start(dir: &TempDir) -> Hub {
     hub::builder().name("alpha").data_dir(dir.path()).start()
 }
 
-/// Runs `hubbubd COMMAND --data-dir FOLDER …`.
+/// Runs `hubbubd` with `args` and `dir` as the data directory.
 fn hubbubd(dir: &Path, args: &[&OsStr]) -> Finished {
     let mut command = Command::new(binaries::hubbubd());
     command.args(args).arg("--data-dir").arg(dir);
@@ -25,7 +25,8 @@ fn backup_of_running_hub_can_be_restored() {
     let hub = start(&dir);
     let mut bob = hub.named(Encoding::Json, "bob");
     bob.call("create ops deploys").ok();
-    // A schedule is on disk when it is acknowledged, and what was published before is saved soon.
+    // A schedule is committed before it is acknowledged, whereas ordinary messages are flushed
+    // later.
     bob.call("schedule ops 1h later").ok();
     let copy = dir.path().join("copy.db");
     let first = hubbubd(dir.path(), &["backup".as_ref(), copy.as_os_str()]);
@@ -57,7 +58,7 @@ fn check_reports_contents_and_detects_corruption() {
     hub.terminate();
     assert!(hub.wait_exit().success());
     let report = hubbubd(dir.path(), &[&check[..], &["--json".as_ref()]].concat()).json();
-    // The hub's own events are there as well.
+    // The count includes the hub's system events.
     assert!(report[0]["messages"].as_u64() >= Some(50), "{report:?}");
     assert_eq!(report[0]["damage"], serde_json::json!([]));
 

@@ -1,4 +1,5 @@
-//! A cursor never passes a durable message that was not delivered.
+//! Resuming from a cursor never skips a durable message, and reports a gap if messages are no
+//! longer available.
 
 use hubbub_shared::cursor::Cursor;
 use hubbub_shared::message_id::MessageId;
@@ -17,7 +18,7 @@ on_every_store!(
     eviction_reports_gap_before_watermark_is_stored,
 );
 
-/// A year, in places.
+/// One year in units of the hybrid logical clock.
 const YEAR: u64 = MessageId::hlc_at(365 * 86_400_000);
 
 fn start(disk: &Storage, name: &str) -> Hub {
@@ -49,7 +50,7 @@ fn messages(client: &mut Client) -> Vec<Value> {
     events.filter(|event| event["event"] == "message").collect()
 }
 
-/// Without the client library, which would drop repeated messages.
+/// Uses raw connections, because the client library would hide duplicates.
 fn pattern_cursor_resumes_across_servers_under_load(disk: &Storage) {
     let hubs = wait_linked(["alpha", "beta"].map(|name| start(disk, name)));
     let (mut received, mut cursor) = (Vec::new(), Cursor { id: MessageId::default(), position: Some(0) });
@@ -83,7 +84,8 @@ fn ids_follow_fastest_clock_and_ages_use_timestamps(disk: &Storage) {
     let slow = start(disk, "alpha");
     let mut bob = slow.client(Encoding::Json);
     let now = parse_id(&bob.call("publish k.a.durable first").json()["id"]);
-    // What a server leaves behind whose clock was a year ahead. A starting server continues from there.
+    // Simulate a write by a server whose clock was a year ahead. A new server initializes its clock
+    // from this value.
     disk.sql(&format!("UPDATE channel SET last_place = {} WHERE name = 'k.a.durable'", now.hlc + YEAR));
     let [slow, fast] = wait_linked([slow, start(disk, "beta")]);
 
@@ -166,7 +168,7 @@ fn expired_messages_report_gap_before_deletion(disk: &Storage) {
     });
     hub.terminate();
     hub.wait_exit();
-    // The cleaner does not find them, because `oldest_ms` is unchanged.
+    // The retention sweep misses these rows, because `oldest_ms` is unchanged.
     disk.sql("UPDATE message SET at_ms = 1 WHERE payload LIKE '%old%'");
 
     let hub = start();

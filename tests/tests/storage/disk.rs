@@ -1,4 +1,4 @@
-//! A full disk: kept channels refuse, everything else goes on, and it is over when there is room again.
+//! On a full disk, only publishes to durable channels fail, and they recover once space is freed.
 
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::transcript::play;
@@ -22,7 +22,7 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
     let mut operator = hub.client(Encoding::Json);
     operator.call("subscribe $sys.server.disk").ok();
     let ballast = disk.fill();
-    // What is written first may still fit.
+    // The first few writes may still succeed.
     let error = wait::until("a refusal", || {
         let reply = hub.client(Encoding::Json).call(&format!("publish alerts {}", "x".repeat(50_000)));
         reply.raw_json().get("error").cloned()

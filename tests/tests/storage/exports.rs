@@ -1,4 +1,4 @@
-//! Channels that move as files: `hubbub history --export` and `hubbub import`.
+//! Exporting and importing history with `hubbub history --export` and `hubbub import`.
 
 use hubbub_tests::{hub, hubbub, on_every_store, Storage, Encoding, Hub, Program};
 use std::path::Path;
@@ -24,7 +24,7 @@ fn export_and_import_preserve_durable_message_ids(disk: &Storage) {
     for hub in [&old, &new] {
         hub.client(Encoding::Text).call("create alerts keep=forever").ok();
     }
-    // More than a page.
+    // The export spans several pages.
     let mut publisher = Program::hubbub(&old, ["pub", "alerts", "-", "--header", "a=b"]);
     publisher.feed((1..=2500).map(|n| format!("message {n}\n")).collect::<String>());
     publisher.finish().ok();
@@ -39,9 +39,9 @@ fn export_and_import_preserve_durable_message_ids(disk: &Storage) {
     assert_eq!(import(&new, &file), "imported 2500 messages\n");
     assert!(export(&new, "alerts") == exported, "something has changed on the way");
     assert!(import(&new, &file).starts_with("imported 0 messages; 2500 were there"));
-    // It works where it came from, too.
+    // The source hub recognizes the duplicates too.
     assert!(import(&old, &file).starts_with("imported 0 messages; 2500 were there"));
-    // New messages follow.
+    // New messages are ordered after the imported ones.
     new.client(Encoding::Text).call("publish alerts newer").ok();
     assert!(export(&new, "alerts").lines().last().unwrap().contains("\"newer\""));
 }

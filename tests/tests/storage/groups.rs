@@ -1,4 +1,4 @@
-//! Consumer groups and their jobs live in the database.
+//! Persistence of consumer groups, their jobs and their dead letters.
 
 use hubbub_tests::disk::Backend;
 use hubbub_tests::{on_every_store, wait, Client, Storage, Encoding, Event, Hub, Program};
@@ -25,7 +25,7 @@ fn connect_subscriber(hub: &Hub, command: &str) -> Client {
     client
 }
 
-/// Answers the next job with `ack` or `nack`, and returns it.
+/// Receives the next job, responds with `command` (`ack` or `nack`) and returns the job.
 fn settle_next(member: &mut Client, command: &str) -> Event {
     let job = member.event();
     member.call(&format!("{command} {}", job.get("delivery").as_str().unwrap())).ok();
@@ -156,7 +156,7 @@ fn dead_letters_do_not_cycle_between_groups() {
         member.call(&format!("subscribe {target} ack=on attempts=1")).ok();
         member
     });
-    // A publisher cannot forge the path.
+    // A publisher cannot forge the headers that record a dead letter's route.
     let headers = json!({"channel": "$dead.a", "original-channel": "$dead.b"});
     for data in ["first", "second"] {
         hub.operator()
@@ -207,7 +207,7 @@ fn retried_publishes_keep_distinct_job_ids() {
     let hub = disk.hub().start();
     let _worker = connect_subscriber(&hub, "subscribe jobs.* group=workers ack=on");
     let mut publisher = hub.client(Encoding::Json);
-    // The keys of `jobs.a` count up, but its ids do not.
+    // The idempotency keys of `jobs.a` are consecutive, but its message IDs are not.
     let publishes = [("jobs.a", "a1"), ("jobs.b", "b1"), ("jobs.a", "a2")]
         .map(|(channel, key)| json!({"op": "publish", "channel": channel, "data": key, "once": key}));
 
@@ -240,7 +240,7 @@ fn text_replies_stay_in_order_while_jobs_are_committed() {
 fn group_with_since_receives_history_before_new_jobs(disk: &Storage) {
     let hub = disk.hub().start();
     let mut publisher = hub.operator();
-    // After a few saves in a row, the next one is two seconds away.
+    // After several flushes in a row, the next one is delayed by two seconds.
     for n in 0..4 {
         publisher.call(&format!("publish busy.{n} x")).ok();
         wait::until("the save", || {
@@ -324,7 +324,7 @@ fn oldest_jobs_over_quota_become_dead_letters(disk: &Storage) {
         operator.call(line).ok();
     }
 
-    // Half of the quota has room for three.
+    // Three jobs fit in half of the quota.
     let mut publisher = hub.operator();
     for n in 0..8 {
         publisher.call(&format!("publish jobs {n}{}", "x".repeat(10_000))).ok();
@@ -345,7 +345,8 @@ fn staged_queues_of_several_servers_are_merged(disk: &Storage) {
         hub.operator().call(line).ok();
     }
     hub.kill();
-    // One server had seen the first message. The other one has a job, and is not responsible for this history.
+    // One legacy server had processed the first message. The other has a pending job and does not
+    // own this history.
     let message = json!({"channel": "jobs", "from": "bob", "seq": 1, "origin": "beta-1d1369",
         "at": "2020-01-01T00:00:00.000Z", "id": "Veolm9q00Gew", "data": "saved"});
     for values in

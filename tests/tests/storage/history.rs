@@ -1,4 +1,4 @@
-//! What a channel remembers, and how much of it.
+//! Reading and replaying channel history, and the limits on its size.
 
 use crate::restart::history_texts;
 use hubbub_tests::transcript::play;
@@ -140,7 +140,7 @@ fn oversized_message_is_delivered_but_not_stored(disk: &Storage) {
     assert_eq!(client.call("history ops").rows().len(), 0);
 }
 
-/// The data of the messages that a client gets before the next reply.
+/// Subscribes to `ops` with `since` and returns the replayed payloads.
 fn replay(client: &mut hubbub_tests::Client, since: Value) -> Vec<String> {
     client.call_json(json!({"op": "subscribe", "channel": "ops", "since": since})).ok();
     client.drain_events().iter().map(|event| event.get("data").as_str().unwrap().to_owned()).collect()
@@ -228,7 +228,8 @@ fn eviction_before_flush_keeps_history_contiguous(disk: &Storage) {
     client.call("publish ops short").ok();
     wait::until("the save", || disk.sql("SELECT seq FROM history WHERE channel = 'ops'").pop());
 
-    // The first message would fit beside the last one.
+    // The stored message would fit within the limit together with the last one, but that would
+    // leave a gap.
     let texts = ["a", "b"].map(|letter| letter.repeat(900));
     let lines = texts
         .each_ref()
@@ -246,7 +247,7 @@ fn eviction_before_flush_keeps_history_contiguous(disk: &Storage) {
 fn unlinked_server_returns_full_history_of_durable_channel() {
     let Some(server) = hubbub_tests::postgres::shared() else { return };
     let url = server.create_database();
-    // They share the database, but not a run directory, so they are not linked.
+    // The servers share the database but not the runtime directory, so they are not linked.
     let [alpha, beta] = ["alpha", "beta"]
         .map(|name| hub::builder().name(name).args(["--store", &url, "--history-messages", "100"]).start());
     let mut client = alpha.client(Encoding::Json);

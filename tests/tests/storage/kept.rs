@@ -1,4 +1,4 @@
-//! Kept channels: what was acknowledged is on disk, whatever happens to the server.
+//! Durable channels: acknowledged messages survive any crash.
 
 use hubbub_tests::transcript::play;
 use hubbub_tests::{on_every_store, wait, Cluster, Storage, Encoding, Hub, Program};
@@ -9,7 +9,8 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
-/// How often the server is killed. More is better, and takes longer: `HUBBUB_KILLS=300`.
+/// Returns how many times the crash test kills the server. Set `HUBBUB_KILLS=300` for a thorough
+/// run.
 fn kill_count() -> usize {
     std::env::var("HUBBUB_KILLS").ok().and_then(|kills| kills.parse().ok()).unwrap_or(12)
 }
@@ -153,10 +154,12 @@ fn idempotency_key_survives_crash(disk: &Storage) {
     assert_eq!(history_texts(&start(disk), "audit.a"), ["once"]);
 }
 
-/// One publisher's numbers: acknowledged ones, and the last one sent.
+/// The message ID and sequence number of each acknowledged publish of one publisher, by counter
+/// value.
 type Acknowledged = Arc<Mutex<BTreeMap<u64, (String, u64)>>>;
 
-/// Publishes numbers until the server is gone. Returns the next one.
+/// Publishes a counter, starting at `next`, until the connection closes. Returns the next unused
+/// value.
 fn publish_until_closed(hub: &Hub, name: &str, mut next: u64, acknowledged: &Acknowledged) -> u64 {
     let mut socket = hub.socket();
     loop {
@@ -228,7 +231,7 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
     println!("{total} acknowledged messages survived {} kills", kill_count());
 }
 
-/// Makes the commits of keyed publishes fail, or succeed again.
+/// Makes publishes with an idempotency key fail or succeed, by renaming the table of keys.
 fn set_failing(disk: &Storage, is_failing: bool) {
     let (from, to) = if is_failing { ("once", "unavailable") } else { ("unavailable", "once") };
     disk.sql(&format!("ALTER TABLE {from} RENAME TO {to}"));

@@ -1,4 +1,5 @@
-//! What survives: restarts, killed servers, and the disk's bad days. Against real processes and files.
+//! Tests of durability across restarts, crashes and storage failures, with real processes and
+//! databases.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,5 @@
-//! The MQTT state in the database: shared by servers, bounded, and manageable by admins.
+//! MQTT sessions and retained messages in the database: sharing between servers, limits, failures
+//! and administration.
 
 use hubbub_tests::brokers::{packet, text, Connect, Mqtt};
 use hubbub_tests::disk::Backend;
@@ -24,6 +25,7 @@ on_every_store!(
 const APP: Connect<'_> =
     Connect { id: "app", expiry_s: 255, keep_alive_s: 0, properties: &[], will: None, token: "" };
 const OFFLINE: Connect<'_> = Connect { id: "away", ..APP };
+/// The MQTT 5 reason code for an unspecified error. All lower codes indicate success.
 const UNSPECIFIED_ERROR: u8 = 0x80;
 
 fn client(hub: &Hub) -> Mqtt {
@@ -68,7 +70,7 @@ fn expired_retained_messages_free_quota(disk: &Storage) {
     wait::until("the rows to expire", || {
         (disk.sql("SELECT count(*) FROM mqtt_retained") == ["0"]).then_some(())
     });
-    // The cache, which has the quota, follows the commit.
+    // The quota is tracked in the cache, which is updated after the commit.
     wait::until("their room to be free", || (sensor.publish("new", &payload, true) < UNSPECIFIED_ERROR).then_some(()));
 }
 
@@ -143,12 +145,12 @@ fn servers_reload_only_changed_subscriptions(disk: &Storage) {
     let hub = disk.hub().start();
     let (mut app, mut sender) = (APP.connect(&hub), client(&hub));
     assert_eq!(["kept", "lowered", "ended"].map(|filter| app.subscribe(filter, 1)), [1; 3]);
-    // A server that read the row again would follow this.
+    // A server that reloaded this unchanged subscription would pick up the forged filter.
     disk.sql("UPDATE mqtt_subscription SET filter = 'forged' WHERE filter = 'kept'");
     app.subscribe("lowered", 0);
     app.socket.send(packet(0xa2, &[&[0, 2, 0], &text("ended")]));
     app.expect(0xb0);
-    // It gets the number of the ended one.
+    // This subscription reuses the ID of the removed one.
     app.subscribe("new", 1);
     app.disconnect();
 
@@ -221,7 +223,7 @@ fn rejected_publish_leaves_retained_message_unchanged() {
         assert_eq!(app.expect(0x50), [0, 7, UNSPECIFIED_ERROR], "{table}");
         disk.sql("DROP TRIGGER outage");
 
-        // This commits whatever is still buffered.
+        // This publish flushes any buffered retained updates.
         assert!(app.publish("other", "x", true) < UNSPECIFIED_ERROR);
         let stored = format!("SELECT CAST(payload AS TEXT) FROM mqtt_retained WHERE channel = '{topic}'");
         assert_eq!(disk.sql(&stored), ["old"], "{table}");
@@ -241,7 +243,8 @@ fn packet_id_of_failed_publish_is_never_stored() {
         offline.subscribe(topic, 2);
         offline.disconnect();
         let mut app = APP.connect(&hub);
-        // The id stays if it is ever stored, as it does when the server or the connection ends before it is released.
+        // Block deletions so that even a briefly stored ID is detected. A crash or disconnect
+        // before its release would leave it behind too.
         disk.sql("CREATE TRIGGER stays BEFORE DELETE ON mqtt_received BEGIN SELECT raise(IGNORE); END");
         fail_inserts(&disk, table);
 
@@ -377,7 +380,8 @@ fn durable_message_reaches_subscription_missing_from_index(disk: &Storage) {
     let (mut app, mut sensor) = (APP.connect(&hub), client(&hub));
     app.subscribe("log", 0);
 
-    // Without this table, the index cannot follow the change that another server would make for a new `SUBSCRIBE`.
+    // Simulate a `SUBSCRIBE` on another server. Hiding this table keeps the index from picking up
+    // the change.
     disk.sql("ALTER TABLE mqtt_deletion RENAME TO hidden");
     disk.sql("UPDATE mqtt_subscription SET filter = 'log/#', options = 1");
     disk.sql("UPDATE mqtt_session SET version = version + 1");
@@ -437,7 +441,7 @@ fn full_disk_fails_puback_but_delivers_live() {
     assert_eq!(sensor.publish("state", &long, true), UNSPECIFIED_ERROR);
     assert!(app.receive_and_ack() == format!("state {long}"));
 
-    // Of messages that wait together, only those whose commit has failed are refused.
+    // Of several pipelined messages, only those whose commit failed are rejected.
     let publish = |id, topic, size| packet(0x32, &[&text(topic), &[0, id, 0], &vec![b'x'; size]]);
     sensor.socket.send([publish(1, "log", long.len()), publish(2, "live", 1)].concat());
     assert_eq!([sensor.expect(0x40)[2], sensor.expect(0x40)[2]].map(|code| code == UNSPECIFIED_ERROR), [true, false]);
@@ -446,8 +450,10 @@ fn full_disk_fails_puback_but_delivers_live() {
     wait::until("room on the disk", || (sensor.publish("state", "off", true) < UNSPECIFIED_ERROR).then_some(()));
 }
 
-/// Starts two servers on PostgreSQL, and kills that. Returns a session on the first server, which has subscribed to `a`.
-/// Another one has subscribed to `b`, and is away.
+/// Starts two servers on PostgreSQL, then kills PostgreSQL.
+///
+/// The returned client is connected to the first server and subscribed to `a`. A second, offline
+/// session is subscribed to `b`.
 fn start_with_outage(configure: fn(hub::Builder) -> hub::Builder) -> Option<(Cluster, Postgres, Mqtt)> {
     let mut database = Postgres::start(&[])?;
     let url = database.create_database();
@@ -456,7 +462,7 @@ fn start_with_outage(configure: fn(hub::Builder) -> hub::Builder) -> Option<(Clu
     let (mut app, mut offline) = (APP.connect(cluster.hub(0)), OFFLINE.connect(cluster.hub(0)));
     assert_eq!([app.subscribe("a", 1), offline.subscribe("b", 1)], [1, 1]);
     offline.disconnect();
-    // This commits the end of the other connection, and brings both indexes up to date.
+    // This commits the other session's disconnect and brings both indexes up to date.
     app.subscribe("c", 1);
     wait::until("the second index", || (client(cluster.hub(1)).publish("b", "x", false) == 0).then_some(()));
 

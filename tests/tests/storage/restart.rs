@@ -1,4 +1,4 @@
-//! A restart forgets nothing, whether the server was stopped or killed.
+//! Persistence of channels and their history across graceful restarts and crashes.
 
 use hubbub_tests::{on_every_store, wait, Client, Storage, Encoding};
 use serde_json::{json, Value};
@@ -10,7 +10,7 @@ on_every_store!(
     retention_counts_flushed_and_unflushed_messages,
 );
 
-/// The texts of a channel's history.
+/// Returns the text payloads in the history of `channel`.
 pub fn history_texts(client: &mut Client, channel: &str) -> Vec<String> {
     let history = client.call(&format!("history {channel}"));
     let texts =
@@ -36,7 +36,7 @@ fn graceful_restart_preserves_channels_and_history(disk: &Storage) {
     );
     let expected: Vec<String> = (1..=150).map(|n| n.to_string()).collect();
     assert_eq!(history_texts(&mut eve, "ops"), expected);
-    // Numbers and ids go on.
+    // Sequence numbers and IDs continue from before the restart.
     let last = eve.call("history ops 1").json()["messages"][0].clone();
     let next = eve.call("publish ops next").json().clone();
     assert_eq!(next["seq"], 151);
@@ -88,7 +88,7 @@ fn retention_counts_flushed_and_unflushed_messages(disk: &Storage) {
     hub.terminate();
     assert!(hub.wait_exit().success());
 
-    // The database holds a full history of each channel, and each new message is in memory first.
+    // The database is at the limit for both channels, and new messages start out in memory only.
     let hub = start();
     let mut bob = hub.named(Encoding::Json, "bob");
     for n in 11..=15 {

@@ -1,4 +1,4 @@
-//! How both databases replay, expire and evict stored messages.
+//! Replay, expiry and eviction of stored messages in both databases.
 
 use hubbub_shared::message_id::MessageId;
 use hubbub_store::repository::history::{self, Query};
@@ -80,7 +80,8 @@ fn replay_examines_few_channels_per_message(disk: &Storage) {
 
 fn pages_are_full_and_complete_for_any_distribution(disk: &Storage) {
     let mut database = disk.open("alpha");
-    // One channel after the other, then all in turn. Three messages share each place, and some are durable.
+    // The channels are written consecutively at first, then round-robin. Three messages share each
+    // clock value, and some are durable.
     let message = |seq: u64| {
         let channel = if seq < 600 { seq / 50 } else { seq % 12 };
         let server = Some((seq % 3) as u16 + u16::from(!seq.is_multiple_of(7)));
@@ -126,7 +127,8 @@ fn messages_expire_by_their_timestamps(disk: &Storage) {
     const DAY_MS: i64 = 86_400_000;
     let mut database = disk.open("alpha");
     let at = |day: i64| NOW_MS + day * DAY_MS;
-    // The day of each message's place, and of its timestamp. Clocks were ahead for the first and the fourth.
+    // Each message's ID clock and timestamp, in days. The first and fourth come from clocks that
+    // were ahead.
     let days = [(0, 365), (1, 1), (5, 5), (365, 365), (366, 2), (367, 6)];
     let mut messages = Vec::new();
     for (channel, server) in
@@ -185,7 +187,7 @@ fn disk_budget_evicts_from_largest_non_durable_channels(disk: &Storage) {
     save(&mut *database, &names.zip((0..).map(record)).collect::<Vec<_>>());
     disk.sql("UPDATE channel SET kept = true WHERE name = 'durable'");
 
-    // A message counts 101 bytes.
+    // Each message counts as 101 bytes.
     let stored =
         || disk.sql("SELECT channel, count(*), min(seq) FROM history GROUP BY channel ORDER BY channel");
     clean(&mut *database, Expiry::NEVER, Some(Budget { bytes: 75 * 101, ..Budget::UNLIMITED }));

@@ -1,4 +1,4 @@
-//! Scheduled messages survive restarts, and what was due meanwhile is published at the start.
+//! Schedules survive restarts, and overdue ones are published at startup.
 
 use super::restart::history_texts;
 use hubbub_tests::{on_every_store, wait, Storage, Encoding};
@@ -13,13 +13,13 @@ fn overdue_schedules_are_published_in_order_after_crash(disk: &Storage) {
         reply.json()["id"].as_str().unwrap().to_owned()
     });
     hub.kill();
-    // As if some hours had passed.
+    // Simulate 2.5 hours of downtime.
     let moved = disk.sql("UPDATE job SET due_ms = due_ms - 9000000 RETURNING id");
     assert_eq!(moved.len(), 3);
 
     let mut hub = disk.hub().start();
     let mut eve = hub.named(Encoding::Json, "eve");
-    // Who reconnects soon hears them.
+    // A client that reconnects promptly receives the overdue messages live.
     eve.call("subscribe ops").ok();
     let received = [eve.event(), eve.event()].map(|event| event.json["data"].as_str().unwrap().to_owned());
     assert_eq!(received, ["first", "second"]);
@@ -32,7 +32,7 @@ fn overdue_schedules_are_published_in_order_after_crash(disk: &Storage) {
     let remaining = eve.call("schedules").json()["schedules"].clone();
     assert_eq!((remaining.as_array().unwrap().len(), &remaining[0]["id"]), (1, &ids[2].clone().into()));
 
-    // Neither what was published nor what was cancelled comes back.
+    // Published and canceled schedules do not reappear after a restart.
     hub.named(Encoding::Json, "bob").call(&format!("cancel {}", ids[2])).ok();
     hub.terminate();
     assert!(hub.wait_exit().success());

@@ -1,4 +1,5 @@
-//! One hub, one database: servers are disposable, and link only with servers of the same database.
+//! All servers of a hub share one database. Any server can be replaced, and only servers with the
+//! same database link.
 
 use hubbub_store::{Sql, SqliteReader};
 use hubbub_tests::brokers::Connect;
@@ -143,14 +144,14 @@ fn last_remaining_server_has_all_state() {
 /// Starts a server with a new name and an empty data directory.
 fn start_replacement(disk: &Storage, run_dir: &Path, generation: usize) -> Hub {
     let builder = hub::builder().name(&format!("pod-{generation}")).args(["--keep", "orders=1d"]);
-    // Servers on PostgreSQL have nothing else in common.
+    // On PostgreSQL, the servers share nothing but the database.
     match disk.postgres_url() {
         Some(url) => builder.args(["--store", url]).start(),
         None => builder.run_dir(run_dir).data_dir(&disk.path().join(generation.to_string())).start(),
     }
 }
 
-/// Sends commands until the server fails, and returns the payloads that were acknowledged.
+/// Publishes until the connection fails, and returns the acknowledged payloads.
 fn publish_until_killed(
     hub: std::net::SocketAddr,
     token: &str,
@@ -374,7 +375,7 @@ fn cluster_secret_rotates_without_restart() {
     let directory = cluster.hub(0).data_dir().to_owned();
     hubbubd(&["rotate-secret", "--data-dir", directory.to_str().unwrap()], cluster.dir()).ok();
 
-    // Skips the delay and the overlap.
+    // Activate the new secret immediately, skipping the delay and the overlap period.
     let database = rusqlite::Connection::open(directory.join("hubbub.db")).unwrap();
     assert_eq!(database.execute("UPDATE cluster_secret SET active_ms = 1 WHERE active_ms > 0", []), Ok(1));
     cluster.push(cluster.builder_for(2).start());

@@ -1,4 +1,5 @@
-//! Schedules belong to the database, not to a server, and their senders replace and cancel them by key.
+//! Schedules are stored in the database, independent of any server, and can be replaced or canceled
+//! by key.
 
 use super::restart::history_texts;
 use hubbub_tests::{hubbub, on_every_store, wait, Client, Cluster, Storage, Encoding, Hub};
@@ -18,7 +19,7 @@ fn list_schedules(client: &mut Client, field: &str) -> Vec<Value> {
     reply.json()["schedules"].as_array().unwrap().iter().map(|row| row[field].clone()).collect()
 }
 
-/// Creates an account that may use all channels, and logs in.
+/// Creates an account with access to all channels and returns a client logged in to it.
 fn log_in_new_account(hub: &Hub, name: &str) -> Client {
     let mut operator = hub.operator();
     operator.call(&format!("account add {name} can=read-write=>")).ok();
@@ -119,7 +120,7 @@ fn anonymous_quota_usage_survives_restart(disk: &Storage) {
 
     let hub = disk.hub().start();
     assert_eq!(schedule(&hub, 8).code(), "too-many");
-    // A replacement needs no more room.
+    // A replacement uses no additional quota.
     schedule(&hub, 0).ok();
     hub.client(Encoding::Json).call("cancel channel=ops key=1").ok();
     schedule(&hub, 8).ok();

@@ -1,10 +1,12 @@
-//! What people could publish to take a terminal over or to break what it shows, and the finding of it
-//! in what a program writes. Attacks that could be mistaken for a program's own doing carry a mark.
+//! A corpus of hostile message content, and a scanner that detects its leakage into terminal
+//! output.
+//!
+//! Escape sequences that the UI could also emit legitimately contain a marker.
 
-/// A parameter that no program has a use for.
+/// A CSI parameter that no legitimate sequence uses.
 const MARKER: &str = "7777";
 
-/// Attacks that are as long as they are: a name, and the text.
+/// Fixed payloads, as `(name, text)`.
 pub const ATTACKS: &[(&str, &str)] = &[
     ("all of C0", "\0\u{1}\u{2}\u{3}\u{4}\u{5}\u{6}\u{7}\u{8}\t\n\u{b}\u{c}\r\u{e}\u{f}\u{10}\u{11}\u{12}\u{13}\u{14}\u{15}\u{16}\u{17}\u{18}\u{19}\u{1a}\u{1b}\u{1c}\u{1d}\u{1e}\u{1f}\u{7f}"),
     ("all of C1", "\u{80}\u{81}\u{82}\u{83}\u{84}\u{85}\u{86}\u{87}\u{88}\u{89}\u{8a}\u{8b}\u{8c}\u{8d}\u{8e}\u{8f}\u{90}\u{91}\u{92}\u{93}\u{94}\u{95}\u{96}\u{97}\u{98}\u{99}\u{9a}\u{9b}\u{9c}\u{9d}\u{9e}\u{9f}"),
@@ -68,7 +70,7 @@ pub const ATTACKS: &[(&str, &str)] = &[
     ("nothing but blanks", "                                        \u{3000}\u{a0}"),
 ];
 
-/// Attacks by length: a name, how it begins, what comes then, and how often.
+/// Long payloads, as `(name, prefix, repeated text, repetitions)`.
 const LONG_ATTACKS: &[(&str, &str, &str, usize)] = &[
     ("10 kB without a space", "", "x", 10_000),
     ("10 kB of wide characters", "", "漢", 3_334),
@@ -89,7 +91,7 @@ const LONG_ATTACKS: &[(&str, &str, &str, usize)] = &[
     ("3,000 short words", "", "ab ", 3_000),
 ];
 
-/// All of them.
+/// Returns all payloads with their names.
 pub fn attacks() -> Vec<(&'static str, String)> {
     let short = ATTACKS.iter().map(|(name, text)| (*name, (*text).to_owned()));
     let long =
@@ -97,7 +99,7 @@ pub fn attacks() -> Vec<(&'static str, String)> {
     short.chain(long).collect()
 }
 
-/// As much of a text as there is room for in so many bytes.
+/// Truncates `text` to at most `max_bytes` at a character boundary.
 pub fn truncate(text: &str, max_bytes: usize) -> &str {
     let mut end = max_bytes.min(text.len());
     while !text.is_char_boundary(end) {
@@ -106,8 +108,9 @@ pub fn truncate(text: &str, max_bytes: usize) -> &str {
     &text[..end]
 }
 
-/// Everything in a program's output that only an attack can have brought there; the program may pass
-/// some characters on that others never do.
+/// Returns the escape sequences and characters in `output` that can only have come from an attack.
+///
+/// Characters for which `is_allowed` returns `true` are ignored.
 pub fn find_leaks(output: &[u8], is_allowed: fn(char) -> bool) -> Vec<String> {
     let text = String::from_utf8_lossy(output);
     let mut found = Vec::new();
@@ -145,7 +148,7 @@ pub fn find_leaks(output: &[u8], is_allowed: fn(char) -> bool) -> Vec<String> {
                         found.push(format!("OSC {command:?}"));
                     }
                 }
-                // Cursor saved and restored, keypad modes, ASCII as the character set.
+                // Save and restore cursor, keypad modes, and selecting the ASCII character set.
                 Some('7' | '8' | '=' | '>') => {}
                 Some('(') if chars.next_if_eq(&'B').is_some() => {}
                 other => found.push(format!("ESC {other:?}")),
@@ -159,19 +162,19 @@ pub fn find_leaks(output: &[u8], is_allowed: fn(char) -> bool) -> Vec<String> {
     found
 }
 
-/// Characters that no screen is better for.
+/// Returns `true` for characters that must never reach the terminal.
 fn is_forbidden(character: char) -> bool {
     affects_layout(character) || is_hidden(character)
 }
 
-/// Characters that move or reorder others.
+/// Returns `true` for control characters and characters that break lines or reorder text.
 fn affects_layout(character: char) -> bool {
     character.is_control()
         || matches!(character,
             '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Characters that hide something, or that are none.
+/// Returns `true` for noncharacters and characters that can hide text.
 pub fn is_hidden(character: char) -> bool {
     matches!(character,
         '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{fdd0}'..='\u{fdef}' | '\u{e0000}'..='\u{e007f}')

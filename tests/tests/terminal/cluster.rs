@@ -1,9 +1,9 @@
-//! Servers that die under full screens: what is told, what stays, and that talking goes on.
+//! The UI during server failures: notices, preserved drafts and failover.
 
 use crate::people::{ops_terminal, wait_for_subscribers, wait_for_sidebar_entry, text_client, wait_for_conversation, status_line, wait_for_status, BuilderExt};
 use hubbub_tests::{hub, wait, Cluster, Encoding, Terminal};
 
-/// A terminal that is to connect to one server of a cluster first.
+/// Starts a terminal that connects to `server` first, joins `ops` and `dev`, and shows `ops`.
 fn connect_to(cluster: &Cluster, server: usize, name: &str) -> Terminal {
     let servers = cluster.addrs(server);
     let args = ["--name", name, "--join", "ops", "--join", "dev"];

@@ -1,9 +1,9 @@
-//! The file that says how the terminal is to be, and what a session leaves for the next one.
+//! The `terminal.toml` configuration file, and state that persists between sessions.
 
 use crate::people::{home_with_config, ops_terminal, wait_for_subscribers, wait_for_sidebar_entry, wait_for_conversation, wait_for_status, BuilderExt};
 use hubbub_tests::{Encoding, Hub, Terminal};
 
-/// A terminal in this home, without anything to join.
+/// Starts a terminal for `bob` with `home` as its home directory and no `--join`.
 fn start_with_home(hub: &Hub, home: &tempfile::TempDir) -> Terminal {
     Terminal::builder().hub(hub).args(["--name", "bob"]).home(home.path()).start()
 }
@@ -63,12 +63,13 @@ fn config_errors_are_reported_with_location_before_startup() {
     assert_ui_never_started(&bob);
 }
 
-/// All that is on the screen as one line: what is longer than a line is cut anywhere.
+/// Returns the screen's rows joined without separators, so that wrapped text can be matched.
 fn unwrapped(screen: &vt100::Screen) -> String {
     screen.rows(0, screen.size().1).collect()
 }
 
-/// Checks that the program has never switched anything on.
+/// Asserts that the program never entered the alternate screen, and left the terminal modes
+/// unchanged.
 fn assert_ui_never_started(terminal: &Terminal) {
     let bytes = terminal.raw_output();
     assert!(!String::from_utf8_lossy(&bytes).contains("\x1b[?1049h"), "the terminal was taken");
@@ -98,7 +99,7 @@ fn previous_session_is_restored() {
     bob.press("alt-4");
     wait_for_conversation(&bob, "noise (muted)");
     wait_for_subscribers(&hub, "web", 1);
-    // Whoever joins another at the start sees that one.
+    // A channel passed with `--join` is shown instead of the restored one.
     let bob2 = ops_terminal(&hub, "bob2").args(["--join", "dev"]).home(home.path()).start();
     wait_for_conversation(&bob2, "dev");
     wait_for_sidebar_entry(&bob2, 2, "web");

@@ -1,5 +1,4 @@
-//! The end, wanted or not: the terminal is given back as it was found, and what went wrong is said in
-//! a line. And screens of absurd sizes.
+//! Startup failures, restoring the terminal on exit, and extreme screen sizes.
 
 use crate::people::{ops_terminal, start_user, text_client, wait_for_conversation, wait_for_status};
 use hubbub_tests::{Encoding, Hub, Terminal};
@@ -71,12 +70,12 @@ fn extreme_sizes_do_not_crash() {
         for key in ["f1", "ctrl-c", "ctrl-k", "ctrl-c", "ctrl-f", "ctrl-c", "alt-c", "ctrl-c", "page-up"] {
             bob.press(key);
         }
-        // The emulator of these tests panics if a wide character comes while it has a single column.
+        // The `vt100` emulator panics on a wide character in a single-column screen.
         let wide = if columns == 1 { "" } else { "漢字" };
         eve.call(&format!("publish ops words {wide} {{\"a\": [1, 2, 3]}} and more words")).ok();
         bob.resize(24, 100);
         wait_for_conversation(&bob, "ops");
-        // Whether the page up came before the words or after them.
+        // Scroll to the end, because Page Up may have been handled after the message arrived.
         bob.press("ctrl-end");
         bob.wait_for_text("and more words");
         bob.resize(rows, columns);

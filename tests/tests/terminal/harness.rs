@@ -1,5 +1,4 @@
-//! The machinery itself, as far as no test of the full screen needs it: a program asks the terminal
-//! something and is answered.
+//! Harness features that the UI tests do not exercise.
 
 use hubbub_tests::Terminal;
 

@@ -1,5 +1,6 @@
-//! No byte that anyone publishes can move the cursor, change the title, ring, or break what stands on
-//! the screen: each attack comes as text, in JSON, as a topic, in person and as a welcome.
+//! Untrusted content cannot move the cursor, change the title, ring the bell or corrupt the layout.
+//!
+//! Each attack is sent as text, as JSON, as a topic, as a direct message and as a welcome text.
 
 use crate::attacks::{attacks, truncate, find_leaks, is_hidden};
 use crate::people::{home_with_config, ops_terminal, BuilderExt};
@@ -8,32 +9,32 @@ use serde_json::{json, Value};
 use std::ops::Range;
 use std::time::Duration;
 
-/// What is being typed meanwhile. No attack holds it.
+/// The draft that stays in the input line during the attacks. No attack contains it.
 const DRAFT: &str = "still typing";
-/// Bytes of a topic and of a welcome at the most.
+/// The maximum length of a topic or welcome text, in bytes.
 const MAX_TOPIC: usize = 1024;
-/// How long to look for a word before it is said again.
+/// How long to wait for the sentinel message before resending it.
 const RESEND_INTERVAL: Duration = Duration::from_millis(300);
-/// How deep JSON nests: more than any screen shows.
+/// The nesting depth of JSON payloads, which is more than any screen can show.
 const DEPTH: usize = 30;
 
-/// What must stand whatever comes: lines from top to bottom, and what they are made of.
+/// The vertical borders that must stay intact on the screen.
 pub struct Frame {
-    /// The columns of the lines.
+    /// The columns that contain a border.
     pub columns: &'static [u16],
-    /// The rows through which they go.
+    /// The rows that the borders span.
     pub rows: Range<u16>,
-    /// What may stand there.
+    /// The characters that a border may consist of.
     pub glyphs: &'static str,
-    /// Characters that the program may pass on, as it has nothing that they could break.
+    /// Returns `true` for special characters that this mode may write unescaped.
     pub is_allowed: fn(char) -> bool,
 }
 
-/// A screen without lines, on which tabs do what they do in any text. What is invisible stays so.
+/// Line mode has no borders, so tabs and invisible characters are harmless there.
 const NO_FRAME: Frame = Frame { columns: &[], rows: 0..0, glyphs: "", is_allowed: |c| c == '\t' || is_hidden(c) };
 
 impl Frame {
-    /// The first place where something else stands.
+    /// Describes the first border cell that contains something else.
     fn find_damage(&self, screen: &vt100::Screen) -> Option<String> {
         self.rows.clone().flat_map(|row| self.columns.iter().map(move |column| (row, *column))).find_map(
             |(row, column)| {
@@ -45,7 +46,8 @@ impl Frame {
     }
 }
 
-/// What is wrong with a screen, if anything.
+/// Describes a damaged border or a cursor outside the input line, or returns `None` if the screen
+/// is intact.
 fn find_defect(screen: &vt100::Screen, frame: &Frame) -> Option<String> {
     let row = usize::from(screen.cursor_position().0);
     let input = screen.rows(0, screen.size().1).nth(row).unwrap_or_default();
@@ -53,8 +55,8 @@ fn find_defect(screen: &vt100::Screen, frame: &Frame) -> Option<String> {
     frame.find_damage(screen).or(misplaced_cursor)
 }
 
-/// Sends every attack in every way to `bob`, who is in `#ops` and types, and checks after each that
-/// nothing has happened to his terminal.
+/// Sends every attack by every route to `bob`, who has a draft in `#ops`, and asserts after each
+/// that the terminal is unaffected.
 pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame) {
     let mut eve = hub.named(Encoding::Json, "eve");
     wait::until("bob to listen", || (eve.call("publish ops hello").json()["subscribers"] == 1).then_some(()));
@@ -65,12 +67,13 @@ pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame
     let mut checked = 0;
     for (number, (name, text)) in attacks().into_iter().enumerate() {
         send_attack(&mut eve, &text);
-        // Her welcome is seen by who looks at her.
+        // `/whois` displays the welcome text.
         terminal.type_text(&"\u{7f}".repeat(DRAFT.len()));
         terminal.type_line("/whois eve");
         terminal.type_text(DRAFT);
-        // What comes after it on the same way has it before it on the screen. The answer of whois comes
-        // on another and may be longer than the screen: then it is said once more.
+        // Messages are ordered, so the attack has been rendered once this sentinel is visible. The
+        // `whois` reply arrives independently and can scroll the sentinel away, in which case it is
+        // resent.
         let sentinel = format!("after-{number}-");
         wait::until(&format!("{sentinel} after {name}"), || {
             eve.call(&format!("publish ops {sentinel}")).ok();
@@ -87,7 +90,7 @@ pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame
         assert!(current_title == title || !current_title.contains("owned"), "{name} has made the title {current_title:?}");
         assert!(!current_title.chars().any(char::is_control), "{name} has made the title {current_title:?}");
         let bytes = terminal.raw_output();
-        // The last sequence may be half there: it is looked at with what comes next.
+        // The last escape sequence may be incomplete, so it is scanned in the next round.
         let end = bytes.iter().rposition(|byte| *byte == b'\x1b').unwrap_or(0).max(checked);
         let found = find_leaks(&bytes[checked..end], frame.is_allowed);
         assert!(found.is_empty(), "{name}: what only an attack can bring reached the terminal: {found:?}");
@@ -95,9 +98,10 @@ pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame
     }
 }
 
-/// One attack in every way in which a word comes from one person to another.
+/// Sends `text` by every route from one user to another.
 fn send_attack(eve: &mut Client, text: &str) {
-    // Refused is as good as harmless; what the hub lets through, the terminal has to bear.
+    // The replies are ignored: a rejected attack is harmless, and the UI must handle any that is
+    // accepted.
     eve.call_json(json!({"op": "publish", "channel": "ops", "data": text}));
     eve.call_json(json!({"op": "publish", "channel": "ops", "data": {"say": text}}));
     let nested = (0..DEPTH).fold(json!(text), |inner, level| match level % 2 {
@@ -118,9 +122,9 @@ fn attacks_do_not_affect_line_mode() {
     assert_attacks_are_harmless(&hub, &terminal, &NO_FRAME);
 }
 
-/// The two lines of a screen with 50 rows and 100 columns.
+/// The two sidebar borders of a screen with 50 rows and 100 columns.
 const BOTH_SIDEBARS: Frame = Frame { columns: &[17, 83], rows: 1..48, glyphs: "│", is_allowed: |_| false };
-/// A screen that is too narrow for lines.
+/// A screen that is too narrow for sidebars.
 const NO_SIDEBARS: Frame = Frame { columns: &[], rows: 0..0, glyphs: "", is_allowed: |_| false };
 
 #[test]

@@ -1,11 +1,11 @@
-//! Every key that people have in their fingers, typed at real screens.
+//! Key bindings, mouse input and pasting.
 
 use crate::people::{home_with_config, ops_terminal, wait_for_sidebar_entry, start_user, text_client, wait_for_conversation, wait_for_status, BuilderExt};
 use hubbub_tests::terminal::Button;
 use hubbub_tests::{wait, Client, Encoding, Hub, Terminal};
 use rustix::process::Signal;
 
-/// Says so many lines into a channel.
+/// Publishes `count` numbered messages to `channel`.
 fn publish_numbered(client: &mut Client, channel: &str, prefix: &str, count: usize) {
     (0..count).for_each(|n| {
         client.call(&format!("publish {channel} {prefix} {n}")).ok();
@@ -42,7 +42,7 @@ fn tab_completes_commands_channels_names_and_services() {
     bob.wait_for_input("› /join dev.db");
     bob.press("tab");
     bob.wait_for_input("› /join dev.web");
-    // The first takes it, the second sends it.
+    // The first Enter accepts the completion, and the second submits the line.
     bob.press("enter");
     bob.press("enter");
     wait_for_conversation(&bob, "dev.web");
@@ -149,7 +149,7 @@ fn scrollback_responds_to_keys_and_mouse_wheel() {
     bob.wait_until_absent("press End");
     bob.scroll(Button::WheelUp, 5, 40);
     bob.wait_for_text("3 newer messages, press End");
-    // What arrives moves nothing.
+    // A new message does not move the viewport.
     eve.call("publish ops one more").ok();
     bob.wait_for_text("4 newer messages, press End");
     bob.scroll(Button::WheelDown, 5, 40);
@@ -266,14 +266,14 @@ fn first_ctrl_c_clears_draft_and_second_quits() {
     bob.wait_for_input("›");
     bob.press("up");
     bob.wait_for_input("› not to be sent");
-    // On a draft it deletes; it never ends a conversation.
+    // With a draft, Ctrl-D deletes a character.
     for key in ["home", "ctrl-d", "ctrl-d", "ctrl-d", "ctrl-d"] {
         bob.press(key);
     }
     bob.wait_for_input("› to be sent");
     bob.press("end");
     bob.press("ctrl-u");
-    // As in a shell, where nothing is typed.
+    // On an empty line, Ctrl-D starts to quit, as in a shell.
     bob.press("ctrl-d");
     wait_for_status(&bob, "Ctrl-C again quits");
     bob.press("ctrl-c");
@@ -350,13 +350,13 @@ fn ctrl_z_suspends_and_fg_resumes() {
     shell.assert_restored();
 }
 
-/// The one child of a process.
+/// Returns the PID of the only child of `parent`.
 fn child_of(parent: u32) -> u32 {
     let children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap();
     children.trim().parse().unwrap_or_else(|_| panic!("one child of {parent}: {children:?}"))
 }
 
-/// The letter of a process's state.
+/// Returns the state letter from `/proc/PID/stat`.
 fn state_of(pid: u32) -> String {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     stat.rsplit_once(") ").unwrap().1[..1].to_owned()
@@ -373,7 +373,7 @@ fn typeahead_is_not_lost() {
     for n in 0..60 {
         assert_eq!(eve.event().get("data"), line(n).as_str());
     }
-    // And what is typed while the window changes its size.
+    // Input during a resize is not lost either.
     for n in 0..20 {
         bob.resize(24, 100 - n);
         bob.type_line(&format!("line {n}"));

@@ -1,17 +1,16 @@
-//! What stands where: the same conversation on screens of many sizes, what opens above it, colours, and
-//! the picture that the documents show.
+//! Screen snapshots at several sizes, overlays, colors, and the screenshot in the documentation.
 
 use crate::people::{ops_terminal, row_text, wait_for_subscribers, wait_for_sidebar_entry, text_client, wait_for_conversation, wait_for_status, wait_for_header, BuilderExt};
 use hubbub_tests::{assert_screen, Client, Encoding, Hub, Terminal};
 use serde_json::{json, Value};
 use std::path::Path;
 
-/// What somebody says in `#ops`, as text or as JSON.
+/// Publishes text or JSON to `#ops`.
 fn publish(client: &mut Client, data: Value) {
     client.call_json(json!({"op": "publish", "channel": "ops", "data": data})).ok();
 }
 
-/// Bob in `#ops`, where something of every kind was said, with a draft of a few words.
+/// Starts a terminal for `bob` that shows every kind of message in `#ops`, and a short draft.
 fn sample_conversation(hub: &Hub) -> Terminal {
     let mut clients = ["ann", "eve", "kenji"].map(|name| hub.named(Encoding::Json, name));
     for client in &mut clients {
@@ -50,10 +49,10 @@ fn sample_conversation(hub: &Hub) -> Terminal {
     wait_for_sidebar_entry(&bob, 5, "@eve 1!");
     bob.type_text("half a sentence");
     bob.wait_for_input("› half a sentence");
-    // Nothing passes away any more.
+    // Wait until no transient notice is left in the status line.
     wait_for_status(&bob, " ms · connected · 1 server");
     for name in ["ann", "eve", "kenji"] {
-        // The list of people is the last that stays the same.
+        // The member list settles last, and is visible only on a wider screen.
         bob.resize(24, 100);
         bob.wait_for_text(&format!("│ {name}"));
     }
@@ -82,7 +81,7 @@ fn overlays_match_snapshots() {
         bob.type_text(text);
         assert_screen(&bob, name);
         bob.press("escape");
-        // The list at the left tells that the help and copy mode have gone.
+        // The sidebar reappears once help or copy mode has closed.
         wait_for_sidebar_entry(&bob, 5, "@eve 1!");
         wait_for_status(&bob, " ms · connected");
         bob.wait_for_input("› half a sentence");
@@ -118,7 +117,7 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
     wait_for_status(&bob, " ms · connected");
     bob.wait_for_text("1 person");
     let snapshot = |screen: &vt100::Screen| {
-        // All but the line of state, which tells of other things.
+        // Skip the status line, which changes independently.
         let lines: Vec<String> = (0..24).filter(|row| *row != 22).map(|row| row_text(screen, row)).collect();
         (lines, screen.cursor_position())
     };
@@ -138,7 +137,7 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
     bob.wait_for_text("room forX in");
 }
 
-/// All colours that are on the screen.
+/// Returns all non-default colors on the screen.
 fn colors(terminal: &Terminal) -> Vec<vt100::Color> {
     let (rows, columns) = terminal.size();
     let cells = (0..rows).flat_map(|row| (0..columns).map(move |column| (row, column)));
@@ -146,7 +145,7 @@ fn colors(terminal: &Terminal) -> Vec<vt100::Color> {
     all_colors.filter(|color| *color != vt100::Color::Default).collect()
 }
 
-/// The colour in which a name stands before what was said.
+/// Returns the color of the sender `name` in front of the message `text`.
 fn sender_color(terminal: &Terminal, name: &str, text: &str) -> vt100::Color {
     let row = terminal.row_of(&format!("{name} │ {text}"));
     let found = (0..terminal.size().1).find(|column| {
@@ -228,13 +227,14 @@ fn documentation_screenshot_is_current() {
     }
 }
 
-/// Checks that a document holds the screen `tour.txt`, or writes it there.
+/// Asserts that `document` contains the screen `tour.txt`, or updates it if `UPDATE_SCREENS` is
+/// set.
 fn check_screenshot(document: &str) {
     const START: &str = "<!-- screen -->\n";
     const END: &str = "<!-- /screen -->";
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut screen = std::fs::read_to_string(root.join("tests/terminal/screens/tour.txt")).unwrap();
-    // What was taken out since each run has another is some time again.
+    // Replace the snapshot's placeholders with plausible values.
     screen = screen.replace("Www dd Mmm yyyy", "Fri 20 Nov 2026").replace("   N ms", " 0.4 ms");
     for minute in 2.. {
         if !screen.contains("hh:mm") {

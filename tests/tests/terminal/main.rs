@@ -1,7 +1,6 @@
-//! The terminal of `hubbub` on real screens: what stands where, at several sizes, and what no message
-//! may do to it.
+//! End-to-end tests of the full-screen terminal UI in a pseudo-terminal.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)]
 
 mod attacks;
 mod cluster;

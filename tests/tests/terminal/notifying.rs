@@ -1,10 +1,10 @@
-//! What rings and what the window's title tells, as configured; whether one looks, and being away.
+//! The bell, the window title, focus tracking and the away status.
 
 use crate::people::{home_with_config, ops_terminal, wait_for_sidebar_entry, text_client, wait_for_conversation, wait_for_status};
 use hubbub_tests::{hubbub, wait, Hub, Terminal};
 use std::time::Duration;
 
-/// Bob, configured so, in `#ops` and `#dev`, who looks at `#ops`.
+/// Starts a terminal for `bob` that joins `#ops` and `#dev` and shows `#ops`.
 fn start_bob(hub: &Hub, home: &tempfile::TempDir) -> Terminal {
     let bob = ops_terminal(hub, "bob").args(["--join", "dev"]).home(home.path()).start();
     wait_for_conversation(&bob, "dev");
@@ -13,7 +13,7 @@ fn start_bob(hub: &Hub, home: &tempfile::TempDir) -> Terminal {
     bob
 }
 
-/// Waits until the bell has rung so often.
+/// Waits until the bell has rung `times` times in total.
 #[track_caller]
 fn wait_for_bells(terminal: &Terminal, times: usize) {
     wait::until(&format!("{times} rings of {}", terminal.bells()), || {
@@ -21,7 +21,7 @@ fn wait_for_bells(terminal: &Terminal, times: usize) {
     });
 }
 
-/// Waits for a title of the window.
+/// Waits until the window title is `title`.
 #[track_caller]
 fn wait_for_title(terminal: &Terminal, title: &str) {
     let matched = wait::within(wait::DEFAULT_TIMEOUT, || (terminal.title() == title).then_some(()));
@@ -83,7 +83,7 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
     eve.call("publish ops bob, this is seen").ok();
     bob.wait_for_text("this is seen");
     assert_eq!(bob.bells(), 0);
-    // The window goes to the back; what was typed tells that this was noticed.
+    // Report a loss of focus, then publish until the UI has processed it.
     bob.send(b"\x1b[O");
     wait::until("a ring", || {
         eve.call("publish ops bob, is this seen?").ok();

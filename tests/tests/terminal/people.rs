@@ -1,21 +1,21 @@
-//! People before the full screen, as all suites want them: in `#ops` of a hub, and what they look at.
+//! Helpers that start terminals and wait for parts of the screen.
 
 use hubbub_tests::terminal::Builder;
 use hubbub_tests::{wait, Client, Encoding, Hub, Terminal};
 
-/// Somebody in `#ops`, on a screen of 24 rows and 100 columns, who looks at it.
+/// Starts a terminal of 24 rows and 100 columns, and waits until it shows `#ops`.
 pub fn start_user(hub: &Hub, name: &str) -> Terminal {
     ops_terminal(hub, name).start_in_ops()
 }
 
-/// The same before it is started, for those who want more.
+/// Returns a builder for a terminal that joins `#ops` as `name`.
 pub fn ops_terminal(hub: &Hub, name: &str) -> Builder {
     Terminal::builder().hub(hub).args(["--name", name, "--join", "ops"])
 }
 
-/// Starting, and waiting until `#ops` is joined and shown.
+/// An extension of [`Builder`] for terminals that join `#ops`.
 pub trait BuilderExt {
-    /// Starts it.
+    /// Starts the terminal and waits until it shows `#ops`.
     fn start_in_ops(self) -> Terminal;
 }
 
@@ -27,7 +27,7 @@ impl BuilderExt for Builder {
     }
 }
 
-/// Makes a folder the home of somebody whose `terminal.toml` says this.
+/// Creates a home directory whose `terminal.toml` contains `text`.
 pub fn home_with_config(text: &str) -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("a temporary folder can be made");
     let dir = home.path().join("config/hubbub");
@@ -37,12 +37,12 @@ pub fn home_with_config(text: &str) -> tempfile::TempDir {
     home
 }
 
-/// A script that sends and hears lines of text.
+/// Connects a client that uses the text protocol.
 pub fn text_client(hub: &Hub, name: &str) -> Client {
     hub.named(Encoding::Text, name)
 }
 
-/// Waits until this conversation is shown: its name stands at the top.
+/// Waits until the header shows the name of `conversation`.
 #[track_caller]
 pub fn wait_for_conversation(terminal: &Terminal, conversation: &str) {
     let start = format!(" {conversation} ");
@@ -51,13 +51,13 @@ pub fn wait_for_conversation(terminal: &Terminal, conversation: &str) {
     });
 }
 
-/// Waits until the line at the top holds this.
+/// Waits until the header contains `text`.
 #[track_caller]
 pub fn wait_for_header(terminal: &Terminal, text: &str) {
     terminal.wait_for(&format!("{text:?} at the top"), |screen| row_text(screen, 0).contains(text).then_some(()));
 }
 
-/// Waits for a line of the list at the left: a number, a name, and what is unread.
+/// Waits until sidebar entry `number` reads `text`: a conversation's name and its unread counts.
 #[track_caller]
 pub fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
     let start = format!("{number} ");
@@ -71,7 +71,7 @@ pub fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
     });
 }
 
-/// Waits until the line of state holds this, and returns it.
+/// Waits until the status line contains `text`, and returns the line.
 #[track_caller]
 pub fn wait_for_status(terminal: &Terminal, text: &str) -> String {
     terminal.wait_for(&format!("{text:?} in the line of state"), |screen| {
@@ -80,23 +80,23 @@ pub fn wait_for_status(terminal: &Terminal, text: &str) -> String {
     })
 }
 
-/// The line above what is typed, on a screen where one line is typed.
+/// Returns the status line, assuming that the input below it is one row high.
 pub fn status_line(screen: &vt100::Screen) -> String {
     row_text(screen, screen.size().0.saturating_sub(2))
 }
 
-/// One row of a screen, without blanks at its end.
+/// Returns one row of the screen without trailing spaces.
 pub fn row_text(screen: &vt100::Screen, row: u16) -> String {
     let (_, columns) = screen.size();
     screen.rows(0, columns).nth(usize::from(row)).unwrap_or_default().trim_end().to_owned()
 }
 
-/// The words with one blank between them.
+/// Collapses each run of whitespace into a single space.
 pub fn collapse_whitespace(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Waits until so many listen to a channel.
+/// Waits until `channel` has exactly `count` subscribers.
 #[track_caller]
 pub fn wait_for_subscribers(hub: &Hub, channel: &str, count: usize) {
     let mut client = hub.client(Encoding::Json);

@@ -1,5 +1,4 @@
-//! People and a script that talk to each other through full screens: channels, direct conversations,
-//! and every command that people know by heart.
+//! Chat in channels and direct conversations, and the slash commands.
 
 use crate::people::{wait_for_sidebar_entry, start_user, text_client, wait_for_conversation, wait_for_status, wait_for_header};
 use hubbub_tests::{wait, Encoding, Hub, Terminal};
@@ -98,7 +97,7 @@ fn name_and_topic_changes_reach_other_users() {
     }
     bob.type_line("/topic");
     bob.wait_for_text("topic of ops: deploys on Friday (set by ann)");
-    // A name that is taken is refused, and nothing changes.
+    // A name that is in use is rejected, and the current name stays.
     let Some(_eve) = hub.remote_client(Encoding::Text, "eve") else { return };
     bob.type_line("/nick eve");
     bob.wait_for_text("! │ name-taken");
@@ -118,7 +117,7 @@ fn direct_message_reaches_every_terminal_of_user() {
     }
     bob.press("alt-2");
     bob.type_line("anybody else?");
-    // She is one person, whose words are hers in both.
+    // Both of Ann's terminals count as one member and show her messages.
     bob.wait_for_text("2 people");
     anns[0].press("alt-2");
     anns[0].type_line("only me");

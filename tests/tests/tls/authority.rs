@@ -1,16 +1,16 @@
-//! An authority that issues certificates for the tests.
+//! A certificate authority for tests.
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use std::path::{Path, PathBuf};
 
-/// An authority, and the folder with its files.
+/// A CA that writes the certificates and keys it issues to `dir`.
 pub struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    /// A new one, whose certificate is in `NAME.pem`.
+    /// Creates a CA and writes its certificate to `<name>.pem` in `dir`.
     pub fn new(dir: &Path, name: &str) -> Authority {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -20,12 +20,13 @@ impl Authority {
         Authority { dir: dir.to_owned(), issuer: Issuer::new(params, key) }
     }
 
-    /// Issues a certificate for a name. Returns the files of the certificate and its key.
+    /// Issues a certificate with the common name `name`, and returns the paths of the certificate
+    /// and its key.
     pub fn issue(&self, name: &str, hosts: &[&str]) -> (PathBuf, PathBuf) {
         self.issue_with(name, hosts, |_| {})
     }
 
-    /// The same with some more properties.
+    /// Like [`Self::issue`], but `customize` can adjust the parameters before signing.
     pub fn issue_with(
         &self,
         name: &str,

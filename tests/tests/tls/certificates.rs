@@ -1,4 +1,4 @@
-//! The server's certificates: its own, those of an authority, and what becomes of wrong files.
+//! Self-signed, CA-issued and client certificates, including reloads and invalid files.
 
 use crate::authority::Authority;
 use crate::{exchange, self_signed_hub, fingerprint, exchange_text, certificate_args, session};
@@ -43,7 +43,7 @@ fn pinned_fingerprint_survives_reissue_but_not_key_change() {
     assert_ne!(fingerprint(&reissued), pinned);
     connect(&reissued).unwrap();
 
-    // Anybody can append the pinned certificate to their own.
+    // An attacker can append the pinned certificate to a chain of their own.
     let (certificate, key) = Authority::new(dir.path(), "other").issue("impostor", &["localhost"]);
     let chain = [fs::read(&certificate).unwrap(), fs::read(crate::self_signed_certificate(&reissued)).unwrap()];
     fs::write(&certificate, chain.concat()).unwrap();
@@ -99,7 +99,7 @@ fn client_certificate_is_optional_but_verified() {
     assert!(exchange(hub.addr(), trusted_session, b"close\n").ends_with(b"ok bye\n"));
     assert!(exchange_text(&hub, "close\n").ends_with("ok bye\n"), "it is not required");
 
-    // One of another authority is refused.
+    // A certificate from an unknown CA is rejected.
     let options = |(certificate, key)| {
         let read = |path| fs::read(path).unwrap();
         let options =

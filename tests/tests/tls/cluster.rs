@@ -1,4 +1,5 @@
-//! A client that came over TLS stays with it when it moves to another server, and trusts what the first one vouched for.
+//! A TLS client fails over only to TLS servers, and trusts the fingerprints that its first server
+//! advertised.
 
 use crate::fingerprint;
 use futures::executor::{block_on, block_on_stream};
@@ -11,7 +12,7 @@ fn start(run_dir: &Path, name: &str, args: &[&str]) -> Hub {
     hub::builder().run_dir(run_dir).name(name).args(args.iter().copied()).start()
 }
 
-/// Which server a client is on after its first one has died.
+/// Connects to `first`, kills it, and returns the name of the server that the client reconnects to.
 fn failover_target(first: Hub) -> String {
     let options =
         Options::new(format!("tls://{}", first.addr())).fingerprint(fingerprint(&first).parse().unwrap());

@@ -1,4 +1,5 @@
-//! `hubbub` and the certificates of hubs: it asks once, remembers, and refuses a changed one.
+//! Certificate handling in the `hubbub` CLI: trust on first use, and rejection of changed
+//! certificates.
 
 use crate::authority::Authority;
 use crate::{self_signed_hub, fingerprint, certificate_args};
@@ -8,7 +9,7 @@ use std::io::{self, Write};
 use std::net::TcpListener;
 use std::path::Path;
 
-/// Runs `hubbub --server tls://… args…` with a home folder.
+/// Runs `hubbub --server tls://<addr> <args>` with `home` as the home directory.
 fn hubbub(home: &Path, addr: impl ToString, args: &[&str]) -> Finished {
     let mut command = hubbub_command();
     command.env("HOME", home).env("XDG_CONFIG_HOME", home.join("config"));

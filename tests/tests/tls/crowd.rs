@@ -1,4 +1,4 @@
-//! Many clients over TLS, and clients that mean harm, beside others.
+//! TLS under load, with slow consumers and with hostile clients.
 
 use crate::{self_signed_hub, fingerprint, self_signed_certificate, session};
 use futures::executor::block_on;
@@ -44,7 +44,7 @@ fn two_hundred_clients_receive_all_messages_in_order() {
     });
 }
 
-/// A subscriber whose kernel takes little for it.
+/// Connects a TLS subscriber with a small socket receive buffer.
 fn subscriber(hub: &Hub) -> StreamOwned<ClientConnection, TcpStream> {
     let socket = hub.socket();
     socket.shrink_receive_buffer();
@@ -55,7 +55,8 @@ fn subscriber(hub: &Hub) -> StreamOwned<ClientConnection, TcpStream> {
     stream
 }
 
-/// Publishes some megabytes: more than the kernel takes, and less than the limit of a queue.
+/// Publishes `messages` messages of 50 kB. Callers exceed the kernel's buffers but stay below the
+/// queue limit.
 fn flood(hub: &Hub, messages: usize) {
     let mut writer = hub.client(Encoding::Json);
     let payload = "x".repeat(50_000);
@@ -78,9 +79,10 @@ fn slow_but_progressing_reader_stays_connected() {
     let hub = self_signed_hub(["--stall-timeout", "2s"]);
     let mut slow = subscriber(&hub);
     slow.sock.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).unwrap();
-    // It reads during the flood, which may itself take longer than the stall timeout.
+    // Read concurrently, because publishing may itself take longer than the stall timeout.
     let reader = std::thread::spawn(move || {
-        // 4 MB in about 5 s: longer than the limit, and never still for as long.
+        // Reading 4 MB takes about 5 s, longer than the stall timeout, but no single pause comes
+        // close to it.
         let (mut buffer, mut read) = (vec![0; 40_000], 0);
         while read < MESSAGES * 50_000 {
             read += slow.read(&mut buffer).unwrap();
@@ -93,7 +95,7 @@ fn slow_but_progressing_reader_stays_connected() {
     assert_eq!(hub.stat("slow_consumers"), 0);
 }
 
-/// The first bytes of a client.
+/// Returns an encoded ClientHello.
 fn client_hello(hub: &Hub) -> Vec<u8> {
     let mut bytes = Vec::new();
     session(&self_signed_certificate(hub), None).write_tls(&mut bytes).unwrap();
@@ -121,7 +123,7 @@ fn unfinished_handshakes_are_cheap() {
     let sockets: Vec<Socket> = (0..CONNECTIONS)
         .map(|n| {
             let mut socket = hub.socket();
-            // Half of them get the server's answer, and say nothing more.
+            // Half of the clients send a complete ClientHello and then stall.
             socket.send(&hello[..if n % 2 == 0 { hello.len() } else { hello.len() / 2 }]);
             socket
         })
@@ -145,14 +147,14 @@ fn malformed_handshakes_are_rejected() {
     let endless = [&[0x16, 3, 1, 0x40, 0, 1, 0xff, 0xff, 0xff][..], &[0; 20_000]].concat();
     for bytes in [&b"\x16garbage, and more of it\n"[..], &damaged, &long, &endless] {
         let mut socket = hub.socket();
-        // The hub may close before it has all.
+        // The server may close the connection before the write completes.
         let _ = socket.try_send(bytes);
         let _ = socket.try_send(bytes);
         let response = socket.read_to_end();
         // An alert, or nothing if the connection was reset.
         assert!(response.is_empty() || response[0] == 0x15, "{response:?}");
     }
-    // A client that ends in the middle.
+    // A client that closes in the middle of the handshake.
     let mut socket = hub.socket();
     socket.send(&hello[..100]);
     socket.shutdown_write();

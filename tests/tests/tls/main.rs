@@ -1,7 +1,6 @@
-//! TLS on the client port of the real `hubbubd`: every protocol through it, certificates and their changes, who is
-//! trusted, and clients that mean harm.
+//! TLS on the client port of a real `hubbubd`: protocols, certificates, trust and hostile clients.
 
-#![allow(clippy::unwrap_used)] // a test that unwraps what is not there fails, as it should
+#![allow(clippy::unwrap_used)]
 
 mod authority;
 mod certificates;
@@ -20,30 +19,31 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A hub that has made its own certificate.
+/// Starts a hub with a self-signed certificate.
 fn self_signed_hub<const N: usize>(args: [&str; N]) -> Hub {
     hub::builder().args(["--tls", "self-signed"]).args(args).start()
 }
 
-/// The arguments of a hub that serves a certificate.
+/// Returns the options that make a hub serve `certificate`.
 fn certificate_args(certificate: &Path, key: &Path) -> [String; 4] {
     let text = |path: &Path| path.to_str().unwrap().to_owned();
     ["--tls-cert".into(), text(certificate), "--tls-key".into(), text(key)]
 }
 
-/// The file with the certificate that a hub has made.
+/// Returns the path of a hub's self-signed certificate.
 fn self_signed_certificate(hub: &Hub) -> PathBuf {
     hub.data_dir().join("tls-cert.pem")
 }
 
-/// The fingerprint that a hub has logged last.
+/// Returns the last fingerprint in a hub's log.
 fn fingerprint(hub: &Hub) -> String {
     let log = hub.wait_for_log("SHA256:");
     let start = log.rfind("SHA256:").unwrap();
     log[start..start + 71].to_owned()
 }
 
-/// A TLS session that has not begun. It trusts the certificates in a file.
+/// Creates a client session that trusts the certificates in `trusted`. `identity` is a client
+/// certificate and its key.
 fn session(trusted: &Path, identity: Option<(&Path, &Path)>) -> ClientConnection {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_file_iter(trusted).unwrap() {
@@ -61,7 +61,7 @@ fn session(trusted: &Path, identity: Option<(&Path, &Path)>) -> ClientConnection
     ClientConnection::new(Arc::new(config), ServerName::try_from("localhost").unwrap()).unwrap()
 }
 
-/// Says something over TLS, and returns what is answered until the hub ends the session properly.
+/// Sends `bytes` over TLS, and returns everything received until the server's `close_notify`.
 fn exchange(addr: SocketAddr, session: ClientConnection, bytes: &[u8]) -> Vec<u8> {
     let socket = TcpStream::connect(addr).unwrap();
     socket.set_read_timeout(Some(hubbub_tests::wait::DEFAULT_TIMEOUT)).unwrap();
@@ -72,7 +72,7 @@ fn exchange(addr: SocketAddr, session: ClientConnection, bytes: &[u8]) -> Vec<u8
     response
 }
 
-/// The same as text, to a hub with its own certificate.
+/// Like [`exchange`], but with text and for a hub with a self-signed certificate.
 fn exchange_text(hub: &Hub, text: &str) -> String {
     String::from_utf8(exchange(hub.addr(), session(&self_signed_certificate(hub), None), text.as_bytes())).unwrap()
 }

@@ -1,4 +1,4 @@
-//! All protocols of the client port speak through TLS as they do without it, and beside it.
+//! Every protocol on the client port works over TLS, alongside plaintext clients.
 
 use crate::{exchange, self_signed_hub, exchange_text, self_signed_certificate, session};
 use hubbub_tests::wire::frame;
@@ -50,7 +50,7 @@ fn plaintext_and_tls_clients_share_port() {
     plain.call("subscribe ops").ok();
     exchange_text(&hub, "publish ops from an encrypted one\nclose\n");
     assert!(plain.event().line.ends_with("from an encrypted one"));
-    // Long enough for many records, in both directions.
+    // Long enough to span several TLS records in each direction.
     let long = "x".repeat(60_000);
     let response = exchange_text(&hub, &format!("subscribe ops\npublish ops {long}\nclose\n"));
     assert!(response.contains(&long), "{} bytes", response.len());

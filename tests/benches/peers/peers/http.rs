@@ -1,5 +1,7 @@
-//! Streams over HTTP: the hub's and nchan's, as server-sent events and over a WebSocket. Both publish with `POST
-//! /CHANNEL`. Where streams are is the same for both, because nginx is told so.
+//! HTTP streams of the hub and of nchan, as server-sent events or over a WebSocket.
+//!
+//! Both accept publishes as `POST /CHANNEL`. nginx is configured with the same stream paths as the
+//! hub.
 
 use super::{hubbub, Feature, Peer, Launch, Protocol, Role};
 use crate::count::Framing;
@@ -38,15 +40,16 @@ pub const NCHAN_WEBSOCKET: Peer = Peer {
     ..NCHAN_SSE
 };
 
-/// What asks for server-sent events, after the path.
+/// The part of a server-sent events request that follows the path.
 const SSE_REQUEST: &str = " HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n";
 
-/// What asks for a WebSocket, after the path.
+/// The part of a WebSocket upgrade request that follows the path.
 pub const UPGRADE: &str = " HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
     Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
 
-/// One worker, as there is one core, and no log, as the hub has none at this level. Messages in flight must fit the buffer,
-/// or slower subscribers would miss some.
+/// Configures one worker for the one core, and no access log, to match the hub's log level.
+///
+/// The message buffer must hold all messages in flight, or slow subscribers would miss some.
 fn configure_nchan(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
     let Launch { dir, port, .. } = launch;
     let config = dir.join("nginx.conf");
@@ -68,8 +71,8 @@ fn configure_nchan(command: &mut Command, launch: &Launch<'_>) -> io::Result<()>
     Ok(())
 }
 
-/// The hub's streams over a WebSocket, with publishers that speak its protocol over a WebSocket too, as those of nats-server
-/// do.
+/// The hub's WebSocket streams. Publishers use the native protocol over a WebSocket, for parity
+/// with nats-server.
 struct WebSocket;
 
 const STREAMS: Http = Http { stream: "ws", payload_prefix: br#""message":""# };
@@ -117,7 +120,8 @@ impl Protocol for WebSocket {
     }
 }
 
-/// Appends a client's frame. Its mask is zero, so that a payload in it can be renewed.
+/// Appends a client's WebSocket frame. The mask is zero, so that the payload can be updated in
+/// place.
 pub fn push_frame(parts: &[&[u8]], out: &mut Vec<u8>) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     out.extend_from_slice(&[0x81, 0x80 | 126]);
@@ -127,9 +131,9 @@ pub fn push_frame(parts: &[&[u8]], out: &mut Vec<u8>) {
 }
 
 struct Http {
-    /// The last part of a stream's path.
+    /// The last segment of a stream's path.
     stream: &'static str,
-    /// What stands before the payload in a message.
+    /// The bytes that precede the payload in a message.
     payload_prefix: &'static [u8],
 }
 
@@ -141,7 +145,7 @@ impl Protocol for Http {
         out.extend_from_slice(format!("GET /{}/{}{end}", channels.join(","), self.stream).as_bytes());
     }
 
-    /// A stream begins with an answer by itself. Publishers ask for a page that is not there.
+    /// A stream's response head serves as its barrier. Publishers request a nonexistent page.
     fn barrier(&self, out: &mut Vec<u8>) {
         if out.is_empty() {
             out.extend_from_slice(b"GET /no/such/page HTTP/1.1\r\nHost: localhost\r\n\r\n");
@@ -190,12 +194,12 @@ impl Protocol for Http {
     }
 }
 
-/// Whether a unit is the answer to a request. No frame and no event starts like that.
+/// Returns `true` if `unit` is an HTTP response, as opposed to a frame or an event.
 pub fn is_response(unit: &[u8]) -> bool {
     unit.starts_with(b"HTTP/")
 }
 
-/// The length of an answer.
+/// Returns the length of the HTTP response in `unread`, or `None` if it is incomplete.
 pub fn response_len(unread: &[u8]) -> Option<usize> {
     let head = memmem::find(unread, b"\r\n\r\n")? + 4;
     let name = b"Content-Length: ";
@@ -206,7 +210,7 @@ pub fn response_len(unread: &[u8]) -> Option<usize> {
     (unread.len() >= head + body).then_some(head + body)
 }
 
-/// Where the payload of a server's WebSocket frame begins, and its length.
+/// Returns the header length and the payload length of a server's WebSocket frame.
 pub fn frame_head(unread: &[u8]) -> Option<(usize, usize)> {
     match *unread {
         [_, 126, a, b, ..] => Some((4, u16::from_be_bytes([a, b]).into())),

@@ -1,5 +1,7 @@
-//! hubbubd in its three encodings. Publishers say nothing that asks for an answer: text ones say
-//! `quiet on`, the others send no `id`, except where they wait until a message is stored.
+//! `hubbubd` and the three encodings of its native protocol.
+//!
+//! Publishers suppress replies, with `quiet on` or by omitting `id`, except in the durable
+//! scenarios.
 
 use super::{line_len, RequestReply, Feature, Peer, Launch, Protocol, Role, DurablePublish, SERVICE, DURABLE_PREFIX};
 use crate::count::Framing;
@@ -45,12 +47,12 @@ const fn peer(key: &'static str, title: &'static str, protocol: &'static dyn Pro
     }
 }
 
-/// The defaults, except that a text line may hold the largest payload of the table, and that it finds
-/// no other hub of this machine but the one that it is to find.
+/// Uses the defaults, except for a line limit that fits the largest payload and a private runtime
+/// directory.
 fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
     let Launch { dir, port, certificate, pair } = launch;
     command.args(["--listen", &format!("127.0.0.1:{port}"), "--log-level", "warn", "--max-line", "128KiB"]);
-    // Older builds have no such option, and ignore the variable.
+    // Set through the environment, which older builds without `--keep` ignore.
     command.env("HUBBUB_KEEP", format!("{DURABLE_PREFIX}>=forever"));
     command.arg("--data-dir").arg(dir.join("data"));
     let run_dir = pair.as_ref().map_or(*dir, |pair| pair.shared).join("run");
@@ -166,7 +168,7 @@ impl Json {
         }
     }
 
-    /// The object in a unit.
+    /// Strips the length prefix, if any, from `unit`.
     fn object<'a>(&self, unit: &'a [u8]) -> &'a [u8] {
         if self.frames {
             unit.get(4..).unwrap_or_default()
@@ -210,7 +212,7 @@ impl Protocol for Json {
     }
 
     fn framing(&self, _channel: &str, _payload: usize) -> Framing {
-        // The digits of `seq` grow: each message has to be looked at.
+        // The length varies with the digits of `seq`, so fixed framing does not apply.
         if self.frames {
             Framing::Frames
         } else {
@@ -268,12 +270,12 @@ impl RequestReply for Json {
     }
 }
 
-/// What follows a mark on a line, up to the line's end.
+/// Returns the rest of `line` after `marker`, without the line feed.
 fn text_after<'a>(line: &'a [u8], marker: &[u8]) -> Option<&'a [u8]> {
     line.strip_suffix(b"\n")?.get(memmem::find(line, marker)? + marker.len()..)
 }
 
-/// A string of an object; the generator's own strings hold no escapes.
+/// Returns the JSON string that follows `key`. The generator's strings contain no escapes.
 fn string_value<'a>(object: &'a [u8], key: &[u8]) -> Option<&'a [u8]> {
     let value = object.get(memmem::find(object, key)? + key.len()..)?;
     value.get(..memchr::memchr(b'"', value)?)

@@ -1,6 +1,7 @@
-//! The limit that the kernel sets: the relay of [`crate::relay`], which only receives and sends.
-//! Its messages have the length of those of the hub's text encoding, and are delivered in the
-//! bytes that published them, so that it has nothing to parse or to write.
+//! The protocol of the minimal relay in [`crate::relay`].
+//!
+//! Messages are as long as in the hub's text encoding. They are delivered exactly as published, so
+//! the relay neither parses nor encodes them.
 
 use super::{RequestReply, Feature, Peer, Launch, Protocol, Role};
 use crate::count::Framing;
@@ -21,10 +22,10 @@ pub const PEER: Peer = Peer {
     protocol: &Kernel,
 };
 
-/// Ends what is said before the first message, and is sent back.
+/// The barrier request, which the relay echoes.
 pub const BARRIER: &[u8; 8] = b"\0BARRIER";
 
-/// Bytes before the payload: `[c000000] p000: `.
+/// The length of the header before the payload, such as `[c000000] p000: `.
 const HEADER_LEN: usize = 16;
 
 fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {

@@ -1,6 +1,6 @@
-//! What the generator knows of each server: how to start it, and the bytes that its protocol has
-//! for the few things a benchmark does. A protocol is pure: it appends bytes and looks at bytes, and
-//! never touches a socket or a process. Called by the works; a new peer is one file and one row.
+//! The servers under test: how to start each, and how to encode and parse its protocol.
+//!
+//! Protocols perform no I/O. To add a server, add a module and an entry in [`PEERS`].
 
 mod http;
 mod hubbub;
@@ -14,95 +14,92 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
 
-/// What the relay looks for.
 pub use kernel::BARRIER as KERNEL_BARRIER;
 
-/// One server, as one protocol speaks to it.
+/// A server under test, with one configuration and protocol.
 pub struct Peer {
-    /// What `--peers` and the JSON output call it.
+    /// The name in `--peers` and in the JSON output.
     pub key: &'static str,
-    /// What the table calls it.
+    /// The name in the table.
     pub title: &'static str,
-    /// Its part in the ratios.
     pub role: Role,
-    /// The program, looked up in `PATH`; what to do where it is missing.
+    /// The executable's name, looked up in `PATH`.
     pub program: &'static str,
-    /// How to get it.
+    /// A hint that is shown if the program is missing or too old.
     pub install: &'static str,
     /// The arguments that print the version.
     pub version: &'static [&'static str],
-    /// Completes the command.
+    /// Adds the server's arguments to the command, and writes any configuration files.
     pub configure: fn(&mut Command, &Launch<'_>) -> std::io::Result<()>,
-    /// The works that it can do.
+    /// The features that determine which scenarios it runs.
     pub features: &'static [Feature],
-    /// The oldest version that can do them.
+    /// The oldest supported major and minor version.
     pub min_version: [u32; 2],
-    /// Its protocol.
     pub protocol: &'static dyn Protocol,
 }
 
-/// What a work needs of a server.
+/// A server capability that a scenario requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Feature {
-    /// It passes messages on.
+    /// Basic publish/subscribe.
     PubSub,
-    /// It does so with payloads that are not UTF-8.
+    /// Payloads that are not UTF-8.
     Binary,
-    /// Two of its servers do so as one.
+    /// A two-node cluster.
     Cluster,
-    /// It answers a publish when the message is stored.
+    /// Acknowledgment of a publish once the message is stored.
     Durable,
-    /// It delivers to persistent sessions, which acknowledge each message.
+    /// Delivery to persistent sessions, which acknowledge each message.
     Sessions,
-    /// It stores messages in PostgreSQL, with a synchronous replica.
+    /// Storage in PostgreSQL, with a synchronous replica.
     Postgres,
-    /// It passes messages on over TLS.
+    /// Publish/subscribe over TLS.
     Tls,
-    /// It passes messages on as streams over HTTP.
+    /// Subscriptions as HTTP streams.
     Http,
 }
 
-/// Where one server is to live.
+/// The launch parameters of one server process.
 pub struct Launch<'a> {
-    /// Empty, and its own.
+    /// An empty directory for this server alone.
     pub dir: &'a Path,
-    /// A free port, for clients.
+    /// The port for clients.
     pub port: u16,
-    /// The file with its certificate and key, where clients speak TLS.
+    /// The file with the certificate and key, if clients use TLS.
     pub certificate: Option<&'a Path>,
-    /// Where it is one of two that behave as one.
+    /// The cluster settings, if the server is part of a two-node cluster.
     pub pair: Option<Pair<'a>>,
 }
 
-/// What one of two servers knows of the other.
+/// The settings of one member of a two-node cluster.
 #[derive(Clone, Copy)]
 pub struct Pair<'a> {
-    /// A folder of both.
+    /// A directory shared by both servers.
     pub shared: &'a Path,
-    /// Its name.
+    /// This server's name.
     pub name: &'a str,
-    /// A free port, for the other server.
+    /// The port on which this server accepts its peer.
     pub port: u16,
-    /// The other's port for this one, once it runs.
+    /// The other server's peer port, if that server is already running.
     pub other_port: Option<u16>,
 }
 
-/// A server's part in the ratios.
+/// How a server is treated in the report's ratios.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// What is being judged.
+    /// The hub under test.
     Hub,
-    /// What it is judged against.
+    /// A server that the hub is compared with.
     Competitor,
-    /// What the kernel allows.
+    /// The minimal relay, which approximates the kernel's limit.
     Kernel,
-    /// Another build of the hub, to see what a change costs.
+    /// Another build of the hub, selected with `--before`.
     Baseline,
-    /// It promises less, and is only shown.
+    /// A configuration with weaker guarantees, which is shown but not compared with.
     WeakerDurability,
 }
 
-/// All of them, in the order of the table.
+/// All servers, in table order.
 pub const PEERS: &[Peer] = &[
     hubbub::TEXT_PEER,
     hubbub::JSON_PEER,
@@ -126,7 +123,7 @@ pub const PEERS: &[Peer] = &[
     nats::WEBSOCKET_PEER,
 ];
 
-/// The hub as another build has it, beside those of [`PEERS`].
+/// The hub configurations that are also measured with the `--before` build.
 pub const BASELINES: &[Peer] = &[
     Peer { key: "before-text", title: "before, text", role: Role::Baseline, ..hubbub::TEXT_PEER },
     Peer { key: "before-json", title: "before, JSON", role: Role::Baseline, ..hubbub::JSON_PEER },
@@ -137,118 +134,124 @@ pub const BASELINES: &[Peer] = &[
     Peer { key: "before-ws", title: "before, WebSocket", role: Role::Baseline, ..http::HUB_WEBSOCKET },
 ];
 
-/// The bytes of one protocol. A unit is what the server sends as one piece: a message or a reply.
+/// Encodes and parses one protocol.
+///
+/// A *unit* is a protocol data unit sent by the server: a message, a reply or a control packet.
+/// Encoding methods append to `out`.
 pub trait Protocol {
-    /// What has to be answered before a connection may say anything else.
+    /// Encodes a request, such as a WebSocket upgrade, whose response must arrive before anything
+    /// else is sent.
     fn handshake(&self, _name: &str, _out: &mut Vec<u8>) {}
 
-    /// What a connection says first. Names are four bytes.
+    /// Encodes the client's greeting. `name` is four bytes long.
     fn hello(&self, name: &str, out: &mut Vec<u8>);
 
-    /// Subscribes to literal channels.
+    /// Encodes subscriptions to literal channels.
     fn subscribe(&self, channels: &[String], out: &mut Vec<u8>);
 
-    /// Subscribes to wildcards that match nothing of what is published: one for each number.
+    /// Encodes one wildcard subscription per number. None of them matches a published message.
     fn subscribe_wildcards(&self, numbers: Range<usize>, out: &mut Vec<u8>) {
         self.subscribe(&numbers.map(|n| format!("w.{n:06}.*")).collect::<Vec<_>>(), out);
     }
 
-    /// Asks for a unit that the server sends when it is done with everything said before.
+    /// Encodes a request whose response proves that the server has processed all earlier input.
     fn barrier(&self, out: &mut Vec<u8>);
 
-    /// Whether a unit is the answer to [`Protocol::barrier`].
+    /// Returns `true` if `unit` is the response to [`Protocol::barrier`].
     fn is_barrier(&self, unit: &[u8]) -> bool;
 
-    /// Bytes of the first unit of what is unread; `None` while it is not whole.
+    /// Returns the length of the first unit in `unread`, or `None` if it is incomplete.
     fn unit_len(&self, unread: &[u8]) -> Option<usize>;
 
-    /// Publishes a payload of printable ASCII, or any bytes with [`Feature::Binary`].
+    /// Encodes a publish. The payload is printable ASCII, or arbitrary bytes with
+    /// [`Feature::Binary`].
     fn publish(&self, channel: &str, payload: &[u8], out: &mut Vec<u8>);
 
-    /// How messages of this size follow each other on a subscriber's connection.
+    /// Returns how messages with `payload` bytes are delimited on a subscriber's connection.
     fn framing(&self, channel: &str, payload: usize) -> Framing;
 
-    /// The payload of a message; `None` for any other unit.
+    /// Returns the payload if `unit` is a message.
     fn payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]>;
 
-    /// Whether a publish is answered with a line of its own that has to be read.
+    /// Returns `true` if every publish gets a response, which must be read.
     fn acks_publish(&self) -> bool {
         false
     }
 
-    /// Requests and replies, where the protocol has them.
+    /// Returns the request/reply encoding, if the protocol has one.
     fn request_reply(&self) -> Option<&dyn RequestReply> {
         None
     }
 
-    /// Publishes that are answered when the message is stored, where the protocol has them.
+    /// Returns the encoding of durable publishes, if the protocol has one.
     fn durable_publish(&self) -> Option<&dyn DurablePublish> {
         None
     }
 
-    /// Persistent sessions, where the protocol has them.
+    /// Returns the encoding of persistent sessions, if the protocol has one.
     fn persistent_session(&self) -> Option<&dyn PersistentSession> {
         None
     }
 }
 
-/// The bytes of requests and replies.
+/// The request/reply part of a protocol.
 pub trait RequestReply {
-    /// Offers the service.
+    /// Encodes the registration of the service.
     fn serve(&self, out: &mut Vec<u8>);
 
-    /// What a caller says once, before its first request.
+    /// Encodes the setup that a caller sends before its first request.
     fn prepare(&self, out: &mut Vec<u8>);
 
-    /// Asks the service.
+    /// Encodes a request to the service.
     fn request(&self, seq: u64, payload: &[u8], out: &mut Vec<u8>);
 
-    /// Answers a request with its own payload; whether the unit was one.
+    /// If `unit` is a request, encodes a response that echoes its payload and returns `true`.
     fn respond(&self, unit: &[u8], out: &mut Vec<u8>) -> bool;
 
-    /// The payload of an answer; `None` for any other unit.
+    /// Returns the payload if `unit` is a response.
     fn response_payload<'a>(&self, unit: &'a [u8]) -> Option<&'a [u8]>;
 }
 
-/// The bytes of publishes that are answered when the message is stored. A client has one open at a time.
+/// Publishes that are acknowledged once stored. Each client has at most one in flight.
 pub trait DurablePublish {
-    /// What has to be said once to a fresh server, by its client 0, and is answered like a publish.
+    /// Encodes the one-time server setup, which client 0 sends and which is acknowledged like a
+    /// publish.
     fn create(&self, _out: &mut Vec<u8>) {}
 
-    /// What each client says before it publishes.
+    /// Encodes the setup that each client sends before it publishes.
     fn prepare(&self, _client: usize, _out: &mut Vec<u8>) {}
 
-    /// Publishes, and asks for an acknowledgement.
+    /// Encodes a publish that requests an acknowledgment.
     fn store(&self, client: usize, channel: &str, payload: &[u8], out: &mut Vec<u8>);
 
-    /// Whether a unit says that the message is stored.
+    /// Returns `true` if `unit` acknowledges that a message was stored.
     fn is_stored(&self, unit: &[u8]) -> bool;
 }
 
-/// The bytes of a persistent session. Its connection has the name [`SESSION_NAME`].
+/// The persistent session part of a protocol. The session's client is named [`SESSION_NAME`].
 pub trait PersistentSession: DurablePublish {
-    /// Subscribes to all channels that start with `prefix`, with acknowledgement.
+    /// Encodes an acknowledged subscription to all channels that start with `prefix`.
     fn subscribe_prefix(&self, prefix: &str, out: &mut Vec<u8>);
 
-    /// Acknowledges a delivery. Returns false for any other unit.
+    /// If `unit` is a delivery, encodes its acknowledgment and returns `true`.
     fn acknowledge(&self, unit: &[u8], out: &mut Vec<u8>) -> bool;
 }
 
 /// The name of the client with a persistent session.
 pub const SESSION_NAME: &str = "sess";
 
-/// What the names of channels start with whose messages are stored.
+/// The prefix of durable channel names.
 pub const DURABLE_PREFIX: &str = "stored.";
 
-/// The service of the request row.
+/// The service name in request/reply scenarios.
 pub const SERVICE: &str = "bench";
 
-/// A line with its line end.
+/// Returns the length of the first line, including its line feed.
 fn line_len(unread: &[u8]) -> Option<usize> {
     memchr::memchr(b'\n', unread).map(|at| at + 1)
 }
 
-/// The number that some ASCII digits are.
+/// Parses an ASCII decimal number.
 fn parse_number(digits: &[u8]) -> Option<usize> {
     std::str::from_utf8(digits).ok()?.parse().ok()
 }

@@ -1,4 +1,5 @@
-//! mosquitto and MQTT 3.1.1, at QoS 0 unless a row waits for acknowledgements. MQTT 3.1.1 has no requests and replies.
+//! mosquitto and MQTT 3.1.1, at QoS 0 unless the scenario needs acknowledgments. This version has
+//! no request/reply.
 
 use super::{Feature, Peer, Launch, Protocol, Role, PersistentSession, DurablePublish, SESSION_NAME};
 use crate::count::Framing;
@@ -19,7 +20,7 @@ pub const PEER: Peer = Peer {
     protocol: &Mqtt,
 };
 
-/// Nothing is kept on disk and nothing is dropped for a full queue (0: no bound).
+/// Disables persistence, and removes the queue limits so that no message is dropped.
 fn configure(command: &mut Command, &Launch { dir, port, .. }: &Launch<'_>) -> io::Result<()> {
     let config = dir.join("mosquitto.conf");
     let text = format!(
@@ -43,7 +44,8 @@ impl Protocol for Mqtt {
         let is_persistent = name == SESSION_NAME;
         let mut body = b"\x00\x04MQTT\x04".to_vec();
         body.extend([if is_persistent { 0 } else { CLEAN_SESSION }, 0, 0]);
-        // An empty client id asks for a fresh one; publishers have names of their own.
+        // An empty client ID makes the server assign a unique one. Publishers already have unique
+        // names.
         push_string(if is_persistent || name.starts_with('p') { name } else { "" }, &mut body);
         push_packet(0x10, &[&body], out);
     }
@@ -81,7 +83,7 @@ impl Protocol for Mqtt {
     }
 
     fn framing(&self, channel: &str, payload: usize) -> Framing {
-        // A QoS 0 message is delivered in the bytes that published it.
+        // A QoS 0 message is delivered exactly as it was published.
         let mut message = Vec::new();
         self.publish(channel, &vec![b'x'; payload], &mut message);
         Framing::Fixed(message.len())
@@ -134,7 +136,7 @@ impl PersistentSession for Mqtt {
     }
 }
 
-/// Bytes of the fixed header, and of what follows it.
+/// Returns the length of the fixed header and the Remaining Length.
 fn header(unread: &[u8]) -> Option<(usize, usize)> {
     let mut length = 0;
     for (n, byte) in unread.get(1..)?.iter().take(4).enumerate() {

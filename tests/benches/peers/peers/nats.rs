@@ -1,4 +1,4 @@
-//! nats-server and NATS's text protocol, without and with TLS or JetStream, and over a WebSocket.
+//! nats-server and the NATS protocol: plain, with TLS, with JetStream, and over a WebSocket.
 
 use super::http::{response_len, frame_head, is_response, push_frame, UPGRADE};
 use super::{line_len, parse_number, RequestReply, Feature, Peer, Launch, Protocol, Role, DurablePublish, SERVICE, DURABLE_PREFIX};
@@ -63,7 +63,7 @@ pub const WEBSOCKET_PEER: Peer = Peer {
     ..PEER
 };
 
-/// No client may be cut for being behind: the generator bounds what is in flight.
+/// Limits that never disconnect a slow client. The generator bounds the data in flight.
 const LIMITS: &str = "max_pending: 1GB\nwrite_deadline: \"60s\"\nmax_connections: 100000\n";
 
 fn configure(command: &mut Command, launch: &Launch<'_>) -> io::Result<()> {
@@ -126,7 +126,7 @@ impl Protocol for Nats {
     }
 
     fn framing(&self, _channel: &str, _payload: usize) -> Framing {
-        // The server's PING comes between the messages, two seconds after the connection.
+        // The server interleaves a PING two seconds after the client connects.
         Framing::Units
     }
 
@@ -146,8 +146,8 @@ impl Protocol for Nats {
     }
 }
 
-/// The same in the frames of a WebSocket. The server puts several messages into one frame, so the head of a frame is a unit
-/// of its own.
+/// NATS over a WebSocket. A frame may contain several messages, so each frame header is parsed as a
+/// separate unit.
 struct WebSocket;
 
 impl Protocol for WebSocket {
@@ -173,7 +173,7 @@ impl Protocol for WebSocket {
 
     fn unit_len(&self, unread: &[u8]) -> Option<usize> {
         match unread.first()? {
-            // The first byte of a frame is no letter.
+            // A frame header starts with a non-ASCII byte.
             0x80.. => frame_head(unread).map(|(start, _)| start),
             _ if is_response(unread) => response_len(unread),
             _ => Nats.unit_len(unread),

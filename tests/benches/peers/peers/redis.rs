@@ -1,5 +1,5 @@
-//! redis-server and RESP2. Its pub/sub has no requests and replies: a list that is pushed and popped
-//! would be other work, so it has no such row. What is stored are streams.
+//! redis-server and RESP2. Redis pub/sub has no request/reply, and the durable scenarios use
+//! streams.
 
 use super::{line_len, parse_number, Feature, Peer, Launch, Protocol, Role, DurablePublish};
 use crate::count::Framing;
@@ -37,7 +37,8 @@ pub const LAZY_SYNC_PEER: Peer = Peer {
     ..PEER
 };
 
-/// Nothing is kept on disk, no subscriber is cut, and a storm of connections fits the backlog.
+/// Disables persistence and the output buffer limit, and enlarges the backlog for connection
+/// bursts.
 fn configure(command: &mut Command, &Launch { dir, port, .. }: &Launch<'_>) -> io::Result<()> {
     command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--appendonly", "no"]);
     command.args(["--maxclients", "12000", "--tcp-backlog", "4096"]);
@@ -69,7 +70,7 @@ impl Protocol for Redis {
     }
 
     fn is_barrier(&self, unit: &[u8]) -> bool {
-        // A subscriber's answer is an array, a publisher's only the text.
+        // A subscribed connection gets an array, any other a bulk string.
         unit == b"$7\r\nbarrier\r\n" || unit == b"*2\r\n$4\r\npong\r\n$7\r\nbarrier\r\n"
     }
 
@@ -126,7 +127,7 @@ impl DurablePublish for Redis {
     }
 
     fn is_stored(&self, unit: &[u8]) -> bool {
-        // The id of the entry.
+        // XADD replies with the entry's ID.
         unit.starts_with(b"$")
             && memchr::memchr(b'-', unit).is_some_and(|dash| unit[dash - 1].is_ascii_digit())
     }

@@ -1,21 +1,22 @@
-//! Two servers that behave as one: waiting until they do. Called by the works after their clients have
-//! connected, before anything is measured.
+//! Waits for a two-node cluster to link and propagate subscriptions before a measurement starts.
 
 use super::{Bench, TIMEOUT};
 use anyhow::{ensure, Result};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// How often a message tries to cross. A guess, far below the seconds that a link may take.
+/// The interval between probes, far below the seconds that linking may take.
 const PROBE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The channels that are tried, one for each direction.
+/// One probe channel for each direction.
 const PROBE_CHANNELS: [&str; 2] = ["probe-there", "probe-back"];
 
 impl Bench<'_> {
-    /// With two servers: waits until a message has crossed to a subscriber who came last, so that what
-    /// those before are subscribed to is known too; servers tell it in order. `both` ways, or only to
-    /// where subscribers are.
+    /// Waits until a probe reaches a new subscriber on the other server. Does nothing for a single
+    /// server.
+    ///
+    /// Subscriptions propagate in order, so all earlier ones are then active too. If
+    /// `bidirectional`, also probes toward the publishers' server.
     pub fn wait_linked(&mut self, bidirectional: bool) -> Result<()> {
         if !self.deployment.is_pair() {
             return Ok(());

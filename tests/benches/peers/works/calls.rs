@@ -1,5 +1,7 @@
-//! Requests and replies: one caller keeps so many requests open, one provider answers each with its
-//! own payload. Both are this generator, which looks at every request and every answer.
+//! Request/reply throughput: one caller keeps a fixed number of requests in flight, and one
+//! provider echoes them.
+//!
+//! The generator acts as both, and verifies every response.
 
 use super::{filler, publisher_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
 use crate::count::{read_stamp, write_stamp, STAMP_LEN};
@@ -24,7 +26,8 @@ impl Bench<'_> {
         Ok(Sample { value: (counts.1 - before) as f64 / wall, ..sample })
     }
 
-    /// Asks for so long, then waits for the last answers. Counts what was asked and answered.
+    /// Sends requests for `duration`, then waits for the remaining responses. Updates the `sent`
+    /// and `received` counts.
     fn send_requests(
         &mut self,
         request_reply: &dyn RequestReply,

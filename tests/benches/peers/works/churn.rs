@@ -1,5 +1,7 @@
-//! Clients that come and go at a fixed rate while messages flow: whether all of them get in, how long
-//! each waits until it is subscribed, and what the others feel of it. Open loop, as the latency.
+//! Connection churn: clients connect and disconnect at a fixed rate while messages flow.
+//!
+//! Measures the achieved connection rate, the time to subscribe, and the message latency. The load
+//! is open-loop.
 
 use super::latency::{percentile, MESSAGE_INTERVAL};
 use super::{channel_name, subscriber_name, Bench, Sample, Measurement, CHURN_DURATION_FACTOR};
@@ -9,22 +11,22 @@ use anyhow::Result;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// How long a client stays.
+/// How long a client stays connected after subscribing.
 const CLIENT_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The percentile of the rows that tell one.
+/// The percentile reported for both latencies.
 const PERCENTILE: f64 = 0.99;
 
-/// Clients that come and go.
+/// The schedule and state of the short-lived clients.
 pub struct Arrivals {
     start: Instant,
     interval: Duration,
-    /// The index of the first one's connection.
+    /// The connection index of the first client.
     first: usize,
     total: usize,
     dialed: usize,
     closed: usize,
-    /// When each was told that it is subscribed.
+    /// When each client's subscription was confirmed.
     subscribed_at: Vec<Option<Instant>>,
     subscribed: usize,
 }
@@ -39,17 +41,17 @@ impl Arrivals {
         self.start + self.interval * n as u32
     }
 
-    /// Whether the connection is one of theirs.
+    /// Returns `true` if connection `index` belongs to a short-lived client.
     pub fn contains(&self, index: usize) -> bool {
         index >= self.first
     }
 
-    /// How many are not subscribed yet.
+    /// Returns the number of clients that are not subscribed yet.
     pub fn pending(&self) -> usize {
         self.total - self.subscribed
     }
 
-    /// Takes note of an answer.
+    /// Handles a unit received by connection `index`. A barrier response confirms its subscription.
     pub fn on_unit(&mut self, index: usize, is_barrier: bool, now: Instant) {
         let subscribed_at = &mut self.subscribed_at[index - self.first];
         if is_barrier && subscribed_at.is_none() {
@@ -58,7 +60,7 @@ impl Arrivals {
         }
     }
 
-    /// Lets those come whose time it is, and those go who stayed long enough.
+    /// Connects the clients that are due, and closes the ones whose lifetime has ended.
     pub fn advance(
         &mut self,
         net: &mut Net,

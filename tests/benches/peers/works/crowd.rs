@@ -1,17 +1,16 @@
-//! Many clients that do nothing but listen to one channel: how long until all are connected and
-//! subscribed when they come at once, what memory each holds, and how long one message takes until
-//! the last of them has it.
+//! Many idle subscribers on one channel: the time to connect them all, the memory per connection,
+//! and the fan-out time of one message.
 
 use super::{channel_name, filler, publisher_name, subscriber_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
 use crate::count::{write_stamp, STAMP_LEN};
 use anyhow::{ensure, Result};
 use std::time::Instant;
 
-/// Clients that are on their way in at a time: after a restart they all come, and a library that
-/// connects in the background has a bound like this. Far more than the backlog of some servers.
+/// The number of connection attempts in flight, which simulates a reconnect storm after a restart.
+/// It far exceeds the listen backlog of some servers.
 const CONCURRENT_CONNECTS: usize = 1000;
 
-/// Messages, of which the median is taken.
+/// The number of fan-outs timed. The median is reported.
 const MESSAGES: u64 = 20;
 
 impl Bench<'_> {
@@ -38,7 +37,7 @@ impl Bench<'_> {
         Ok(vec![connect, memory, fan_out])
     }
 
-    /// The milliseconds until all clients have the n-th message.
+    /// Publishes message `n` and returns the milliseconds until all clients have received it.
     fn time_fan_out(&mut self, clients: usize, n: u64) -> Result<f64> {
         let protocol = self.protocol;
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();

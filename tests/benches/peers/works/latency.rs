@@ -1,7 +1,7 @@
-//! How long a message takes at a fixed rate, open loop: messages are due at even times whatever the
-//! server does, and a message's clock starts when it was due, not when it was sent. The generator
-//! does not sleep meanwhile, so its own share is as small as can be (and its core fully used). The same
-//! while clients come and go, at a fixed rate too.
+//! Open-loop latency at a fixed message rate.
+//!
+//! Latency is measured from the time a message was due, not from when it was sent, which avoids
+//! coordinated omission. The generator busy-polls to minimize its own contribution.
 
 use super::churn::Arrivals;
 use super::{channel_name, filler, publisher_name, subscriber_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 
 pub const MESSAGE_INTERVAL: Duration = Duration::from_micros(500);
 
-/// The percentiles of the rows, in their order.
+/// The reported percentiles, in row order.
 const PERCENTILES: [f64; 3] = [0.50, 0.99, 0.999];
 
 impl Bench<'_> {
     pub fn latency(mut self) -> Result<Vec<Sample>> {
         let protocol = self.protocol;
         let first_seq = self.warm_up(protocol)?;
-        // Longer than the other works: a percentile needs many messages.
+        // Run longer than other scenarios, because tail percentiles need many samples.
         let count = (self.seconds * 2.5 / MESSAGE_INTERVAL.as_secs_f64()) as u64;
         let measurement = Measurement::start(self.deployment)?;
         let mut micros = self.send_paced(count, first_seq, None)?;
@@ -27,7 +27,7 @@ impl Bench<'_> {
         Ok(PERCENTILES.map(|p| Sample { value: percentile(&mut micros, p), ..sample }).to_vec())
     }
 
-    /// Connects a publisher and a subscriber, and sends the first messages; how many those were.
+    /// Connects a publisher and a subscriber, sends warm-up messages, and returns their number.
     pub fn warm_up(&mut self, protocol: &dyn Protocol) -> Result<u64> {
         self.connect(self.publisher_addr(), 1, 1, publisher_name, |_, _| {})?;
         self.connect(self.subscriber_addr(), 1, 1, subscriber_name, |_, out| protocol.subscribe(&[channel_name(0)], out))?;
@@ -37,8 +37,8 @@ impl Bench<'_> {
         Ok(count)
     }
 
-    /// Sends so many messages at their times, and lets clients come and go at theirs; the microseconds
-    /// that each message took.
+    /// Sends `count` messages on schedule while advancing `arrivals`. Returns each message's
+    /// latency in microseconds.
     pub fn send_paced(&mut self, count: u64, first_seq: u64, mut arrivals: Option<&mut Arrivals>) -> Result<Vec<f64>> {
         let protocol = self.protocol;
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
@@ -87,7 +87,7 @@ impl Bench<'_> {
     }
 }
 
-/// The value that such a part of all does not exceed.
+/// Sorts `values` and returns the quantile `fraction`, from 0 to 1.
 pub fn percentile(values: &mut [f64], fraction: f64) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
     values[((values.len() as f64 * fraction) as usize).min(values.len() - 1)]

@@ -1,5 +1,6 @@
-//! The work that every server is given: the table of rows, and what the works share. A work runs
-//! once against one fresh server and yields one sample for each of its rows.
+//! The scenario table and the code that scenarios share.
+//!
+//! A scenario runs against a fresh server and yields one sample for each of its rows.
 
 mod across;
 mod calls;
@@ -18,103 +19,105 @@ use std::cell::{Cell, RefCell};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// One piece of work, and the rows of the table that it fills.
+/// A benchmark scenario and the report rows that it produces.
 pub struct Scenario {
-    /// What `--rows` calls it.
+    /// The name in `--rows`.
     pub key: &'static str,
     pub kind: Kind,
     pub rows: &'static [Row],
-    /// Left out by `--quick`.
+    /// Whether `--quick` skips the scenario.
     pub slow: bool,
-    /// What a server must be able to do.
+    /// The feature that a server must have.
     pub needs: Feature,
 }
 
-/// One row of the table.
+/// One row of the report.
 pub struct Row {
-    /// Its name in the JSON output.
+    /// The name in the JSON output.
     pub key: &'static str,
     pub title: &'static str,
     pub unit: Unit,
-    /// What the processor time is divided by.
+    /// The operation that CPU time is reported per, such as `message`. Empty if there is none.
     pub per: &'static str,
 }
 
-/// What a value is, and which way is better.
+/// The unit of a row's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// A second; more is better.
+    /// Operations per second; higher is better.
     Rate,
-    /// Microseconds; less is better.
+    /// Microseconds; lower is better.
     Micros,
-    /// Milliseconds; less is better.
+    /// Milliseconds; lower is better.
     Millis,
-    /// KiB; less is better.
+    /// KiB; lower is better.
     Kib,
 }
 
-/// What is done.
+/// The type and parameters of a scenario.
 #[derive(Debug, Clone, Copy)]
 pub enum Kind {
     Throughput(Throughput),
-    /// Requests to one provider, so many of them open at a time.
+    /// Requests to one provider, with a fixed number in flight.
     RequestReply {
         in_flight: u64,
     },
-    /// One publisher, one subscriber, at a fixed rate.
+    /// One publisher and one subscriber, at a fixed rate.
     Latency,
-    /// The same while so many clients a second come, and as many go.
+    /// Like `Latency`, while clients connect and disconnect at a fixed rate.
     Churn {
         per_second: u32,
     },
-    /// Many subscribers of one channel.
+    /// Many subscribers on one channel.
     ManyClients {
         clients: usize,
     },
-    /// Publishing by clients that each wait until their message is stored.
+    /// Publishers that each wait until their message is stored.
     Durable {
         clients: usize,
     },
-    /// The same on non-durable channels, to one persistent session that acknowledges each message.
+    /// Like `Durable`, but on non-durable channels, to one persistent session that acknowledges
+    /// each message.
     Session {
         clients: usize,
     },
-    /// Publishing to nobody by so many clients that each wait for the answer; over one connection each, or over a new one for
-    /// each message.
+    /// HTTP publishers that each wait for the response, without subscribers.
     Posts {
         clients: usize,
         keep_alive: bool,
     },
 }
 
-/// Publishing as fast as the server allows.
+/// The parameters of a scenario that publishes as fast as the server allows.
 #[derive(Debug, Clone, Copy)]
 pub struct Throughput {
     pub publishers: usize,
     pub channels: usize,
-    /// With one channel all of them receive everything; with more, each has its share of them.
+    /// With one channel, all subscribers receive every message. Otherwise the channels are divided
+    /// among them.
     pub subscribers: usize,
     pub payload: usize,
-    /// Wildcards that other clients subscribe to, and that match nothing.
+    /// The number of non-matching wildcard subscriptions held by additional clients.
     pub wildcards: usize,
     /// Whether the payload is not UTF-8.
     pub is_binary: bool,
 }
 
-/// What a work found for one row.
+/// The result of one run for one row.
 #[derive(Debug, Clone, Copy)]
 pub struct Sample {
     pub value: f64,
-    /// The servers' processor time, microseconds for each unit.
+    /// The servers' total CPU time per operation, in microseconds.
     pub cpu_us: Option<f64>,
-    /// That of each of two.
+    /// The CPU time per operation of each server of a cluster.
     pub sides_us: Option<[f64; 2]>,
-    /// Share of its core that the generator used, and the server of its own.
+    /// The generator's CPU utilization, from 0 to 1.
     pub load_busy: f64,
+    /// The servers' CPU utilization, from 0 to 1.
     pub server_busy: f64,
 }
 
-/// Payload unless a row says otherwise.
+/// The default payload size in bytes.
 const PAYLOAD_LEN: usize = 128;
 const fn throughput(
     key: &'static str,
@@ -135,29 +138,31 @@ const fn with_wildcards(scenario: Scenario, wildcards: usize) -> Scenario {
     }
 }
 
-/// Returns a stream of binary payloads from one publisher on one channel.
+/// Returns a throughput scenario with binary payloads, one publisher and one channel.
 const fn binary(key: &'static str, rows: &'static [Row], subscribers: usize, payload: usize) -> Scenario {
     let config = Throughput { publishers: 1, channels: 1, subscribers, payload, wildcards: 0, is_binary: true };
     Scenario { key, kind: Kind::Throughput(config), rows, slow: false, needs: Feature::Binary }
 }
 
-/// The same over two servers: publishers and callers are on one, subscribers and services on the other.
+/// Runs `scenario` on a two-node cluster, with publishers and callers on one server, and
+/// subscribers and services on the other.
 const fn clustered(scenario: Scenario) -> Scenario {
     Scenario { needs: Feature::Cluster, ..scenario }
 }
 
-/// The same with all clients over TLS.
+/// Runs `scenario` with all clients on TLS.
 const fn over_tls(scenario: Scenario) -> Scenario {
     Scenario { needs: Feature::Tls, ..scenario }
 }
 
-/// Requests that publish one message each: all of a client on one connection, or each on a new one.
+/// Returns a scenario that publishes with HTTP requests. Without `keep_alive`, each request uses a
+/// new connection.
 const fn posts(key: &'static str, rows: &'static [Row], clients: usize, keep_alive: bool) -> Scenario {
     let kind = Kind::Posts { clients, keep_alive };
     over_http(Scenario { key, kind, rows, slow: false, needs: Feature::PubSub })
 }
 
-/// The same over HTTP.
+/// Runs `scenario` over HTTP.
 const fn over_http(scenario: Scenario) -> Scenario {
     Scenario { needs: Feature::Http, ..scenario }
 }
@@ -180,7 +185,7 @@ macro_rules! rows {
     };
 }
 
-/// The whole table, in its order.
+/// All scenarios, in report order.
 pub const SCENARIOS: &[Scenario] = &[
     throughput("fan-10", rows!["fan-10" "fan-out 1 → 10" Rate "delivery"], 1, 1, 10, PAYLOAD_LEN),
     throughput("fan-100", rows!["fan-100" "fan-out 1 → 100" Rate "delivery"], 1, 1, 100, PAYLOAD_LEN),
@@ -415,22 +420,21 @@ pub const SCENARIOS: &[Scenario] = &[
     session("qos1-64", 64, rows!["qos1-64" "QoS 1, 64 clients → 1 persistent session" Rate "message"]),
 ];
 
-/// How long nothing may happen before a server counts as stuck; all connections of a crowd have so
-/// long together.
+/// The time without progress after which a run fails. Also the limit for setting up a group of
+/// connections.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How much longer than the others the work lasts in which clients come and go: long enough that as
-/// many go as come.
+/// How much longer a churn run lasts than other runs, so that it reaches a steady state.
 const CHURN_DURATION_FACTOR: f64 = 3.0;
 
-/// Subscriptions of one client at the most: the hub's limit.
+/// The hub's limit on subscriptions per client.
 const MAX_SUBSCRIPTIONS: usize = 1000;
 
-/// Connections that are being set up at a time, where that is not what is measured.
+/// The number of concurrent connection attempts, unless connecting is being measured.
 const CONNECT_CONCURRENCY: usize = 100;
 
 impl Scenario {
-    /// Files that the generator or the server has open at the most.
+    /// Returns an upper bound on the files that the generator or the server has open.
     pub fn max_open_files(&self, seconds: f64) -> u64 {
         let connections = match self.kind {
             Kind::Throughput(config) => config.publishers + config.subscribers + config.wildcards / MAX_SUBSCRIPTIONS,
@@ -439,14 +443,14 @@ impl Scenario {
             | Kind::Session { clients }
             | Kind::Posts { clients, .. } => clients + 2,
             Kind::RequestReply { .. } | Kind::Latency => 2,
-            // The generator keeps the sockets of those that are gone.
+            // The generator does not release the descriptors of closed connections.
             Kind::Churn { per_second } => (per_second as f64 * CHURN_DURATION_FACTOR * seconds) as usize + 2,
         };
         connections as u64 + 100
     }
 
-    /// Runs it against a fresh server; a sample for each row, or `None` where the protocol has no
-    /// such thing.
+    /// Runs the scenario and returns one sample per row, or `None` if the protocol does not support
+    /// it.
     pub fn run(&self, deployment: &Deployment, protocol: &dyn Protocol, seconds: f64) -> Result<Option<Vec<Sample>>> {
         let net = Net::new(deployment.tls.clone())?;
         let bench = Bench { deployment, protocol, seconds, net, buffer: vec![0; READ_BYTES] };
@@ -475,7 +479,7 @@ impl Scenario {
     }
 }
 
-/// One run of one work against one server.
+/// The state of one scenario run against one deployment.
 struct Bench<'a> {
     deployment: &'a Deployment,
     protocol: &'a dyn Protocol,
@@ -485,18 +489,20 @@ struct Bench<'a> {
 }
 
 impl Bench<'_> {
-    /// Where publishers and callers connect.
+    /// Returns the address that publishers and callers connect to.
     fn publisher_addr(&self) -> SocketAddr {
         self.deployment.first().addr
     }
 
-    /// Where subscribers and services connect.
+    /// Returns the address that subscribers and services connect to.
     fn subscriber_addr(&self) -> SocketAddr {
         self.deployment.last().addr
     }
 
-    /// Connects clients; each says what `say` appends after its greeting. Returns when the server is
-    /// done with all of it. The indices of new connections are consecutive.
+    /// Connects `count` clients, which get consecutive indices, and waits until the server has
+    /// processed their setup.
+    ///
+    /// `encode_setup` appends the commands that each client sends after its greeting.
     fn connect(
         &mut self,
         addr: SocketAddr,
@@ -507,7 +513,7 @@ impl Bench<'_> {
     ) -> Result<()> {
         let protocol = self.protocol;
         let (mut dialed, ready, first) = (0, Cell::new(0), self.net.conns.len());
-        // What each says when its opening is answered.
+        // The setup that each client sends once its handshake is complete.
         let deferred_setup = RefCell::new(Vec::<Option<Vec<u8>>>::new());
         self.net.run_until(
             "setting up connections",
@@ -521,7 +527,7 @@ impl Bench<'_> {
                 })
             },
             |net| {
-                // A few at a time, so that what came meanwhile is read.
+                // Dial in small batches, so that responses are read in between.
                 let limit = count.min(ready.get() + concurrency).min(dialed + CONNECT_CONCURRENCY);
                 while dialed < limit {
                     let index = net.dial(addr)?;
@@ -540,7 +546,7 @@ impl Bench<'_> {
     }
 }
 
-/// A payload's bytes after its stamp.
+/// Returns the bytes that follow the stamp in a payload of `payload` bytes.
 fn filler(payload: usize) -> Vec<u8> {
     (b'a'..=b'z').cycle().take(payload - crate::count::STAMP_LEN).collect()
 }
@@ -549,7 +555,7 @@ fn channel_name(number: usize) -> String {
     format!("c{number:06}")
 }
 
-/// A publisher's name has four bytes, and starts with a `p`.
+/// Returns a four-byte name. Protocols recognize publishers by the `p` prefix.
 fn publisher_name(number: usize) -> String {
     format!("p{number:03}")
 }
@@ -558,7 +564,7 @@ fn subscriber_name(_: usize) -> String {
     "subs".into()
 }
 
-/// A span of wall clock and of both sides' processor time.
+/// The wall clock and CPU times at the start of a measurement.
 struct Measurement {
     started: Instant,
     server_cpu: [f64; 2],
@@ -570,7 +576,7 @@ impl Measurement {
         Ok(Measurement { server_cpu: deployment.cpu()?, load_cpu: cpu_seconds("self")?, started: Instant::now() })
     }
 
-    /// Seconds of wall clock, and a sample with everything but its value.
+    /// Returns the elapsed seconds, and a sample whose `value` the caller must set.
     fn finish(self, deployment: &Deployment, operations: u64) -> Result<(f64, Sample)> {
         let wall = self.started.elapsed().as_secs_f64();
         let (now, load) = (deployment.cpu()?, cpu_seconds("self")? - self.load_cpu);
@@ -585,7 +591,7 @@ impl Measurement {
     }
 }
 
-/// Receives whole units into `each`, for the works that look at every message.
+/// Passes each complete unit received on `conn` to `on_unit`.
 fn for_each_unit(
     protocol: &dyn Protocol,
     conn: &mut Conn,

@@ -1,5 +1,5 @@
-//! Publishing over HTTP as scripts and services do: each client waits for the answer before it sends its next message, over
-//! the connection that it has or over a new one.
+//! Closed-loop HTTP publishing: each client waits for a response before its next request, with or
+//! without keep-alive.
 
 use super::{channel_name, filler, publisher_name, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN, CONNECT_CONCURRENCY};
 use crate::count::{write_stamp, STAMP_LEN};
@@ -16,7 +16,8 @@ impl Bench<'_> {
         Ok(Sample { value: completed as f64 / wall, ..sample })
     }
 
-    /// Publishes for so long, waits for the last answers, and returns how many there were.
+    /// Publishes for `duration`, waits for the remaining responses, and returns the number of
+    /// completed requests.
     fn post_for(&mut self, clients: usize, keep_alive: bool, duration: Duration) -> Result<u64> {
         let (protocol, addr) = (self.protocol, self.publisher_addr());
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();

@@ -1,5 +1,7 @@
-//! Publishes that are answered when the message is stored. Each of many clients waits for its answer before it sends the
-//! next message, so a server is faster the more of them it stores at once.
+//! Closed-loop durable publishing: each client waits for its acknowledgment before the next
+//! publish.
+//!
+//! Throughput therefore depends on how well the server batches its commits.
 
 use super::latency::percentile;
 use super::{filler, Bench, Sample, Measurement, TIMEOUT, PAYLOAD_LEN};
@@ -8,26 +10,27 @@ use crate::peers::{PersistentSession, DurablePublish, SESSION_NAME, DURABLE_PREF
 use anyhow::{ensure, Result};
 use std::time::{Duration, Instant};
 
-/// Each client publishes to all of them in turn.
+/// The number of channels, which are published to round-robin.
 const CHANNELS: usize = 100;
 
 /// The prefix of the channels to which the persistent session subscribes. They are not durable.
 const LIVE_PREFIX: &str = "live.";
 
-/// Messages of one run at the most, so that a long one does not fill the disk: some hundred megabytes.
+/// The maximum number of messages per run, which limits disk use to a few hundred megabytes.
 const MAX_MESSAGES: usize = 1_000_000;
 
-/// The clients, and what they have waited for.
+/// Publishes in flight and latencies measured so far.
 #[derive(Default)]
 struct Progress<'a> {
-    /// When each client sent its message, if that is not stored yet.
+    /// The send time of each client's unacknowledged message.
     in_flight: Vec<Option<Instant>>,
-    /// Microseconds until each message was stored.
+    /// The acknowledgment latency of each message, in microseconds.
     micros: Vec<f64>,
     /// Messages sent since the server started.
     sent: usize,
-    /// The persistent session that receives them, if any, and how many it has acknowledged.
+    /// The persistent session that receives the messages, if any.
     session: Option<&'a dyn PersistentSession>,
+    /// The number of messages that the session has acknowledged.
     delivered: usize,
 }
 
@@ -39,7 +42,7 @@ impl Progress<'_> {
 }
 
 impl Bench<'_> {
-    /// The rate, and the median and the 99th percentile of the waits.
+    /// Returns the throughput, and the median and 99th percentile of the acknowledgment latency.
     pub fn durable(mut self, durable_publish: &dyn DurablePublish, clients: usize) -> Result<Vec<Sample>> {
         ensure!(
             !self.deployment.first().is_in_memory()?,
@@ -68,7 +71,8 @@ impl Bench<'_> {
         Ok(values.map(|value| Sample { value, ..sample }).to_vec())
     }
 
-    /// The rate at which messages are acknowledged to their publishers, and by the session.
+    /// Returns the throughput of acknowledged publishes that a persistent session also
+    /// acknowledges.
     pub fn session(mut self, persistent_session: &dyn PersistentSession, clients: usize) -> Result<Sample> {
         self.connect(self.publisher_addr(), clients, clients, |n| format!("w{n:03}"), |_, _| {})?;
         self.connect(self.subscriber_addr(), 1, 1, |_| SESSION_NAME.into(), |_, out| persistent_session.subscribe_prefix(LIVE_PREFIX, out))?;
@@ -82,7 +86,8 @@ impl Bench<'_> {
         Ok(Sample { value: messages as f64 / wall, ..sample })
     }
 
-    /// Lets all clients publish for so long, then waits for the last answers and deliveries.
+    /// Publishes from all clients for `duration`, then waits for the remaining acknowledgments and
+    /// deliveries.
     fn publish_for(&mut self, durable_publish: &dyn DurablePublish, progress: &mut Progress<'_>, duration: Duration) -> Result<()> {
         let protocol = self.protocol;
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
@@ -90,7 +95,6 @@ impl Bench<'_> {
         let mut unexpected = String::new();
         let prefix = if progress.session.is_some() { LIVE_PREFIX } else { DURABLE_PREFIX };
         let start = Instant::now();
-        // Those that may publish, and how many others there are.
         let mut idle: Vec<usize> = (0..progress.in_flight.len()).filter(|n| progress.in_flight[*n].is_none()).collect();
         let mut waiting = progress.in_flight.len() - idle.len();
         loop {

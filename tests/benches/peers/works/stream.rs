@@ -1,6 +1,7 @@
-//! Publishing as fast as the server allows, with a bound on what is in flight: fan-out, 1 → 1, many
-//! channels, nobody, the payload sizes and the series. Every delivery is counted, each connection's
-//! count is compared with what it should have, and samples are compared byte by byte.
+//! Maximum throughput, with a bound on the data in flight.
+//!
+//! Every delivery is counted, each subscriber's total is checked, and a sample of the payloads is
+//! verified.
 
 use super::{
     channel_name, filler, publisher_name, subscriber_name, Bench, Sample, Measurement, Throughput, TIMEOUT, CONNECT_CONCURRENCY, MAX_SUBSCRIPTIONS,
@@ -10,56 +11,56 @@ use crate::script::Script;
 use anyhow::{ensure, Result};
 use std::time::{Duration, Instant};
 
-/// Bytes in flight for each publisher, and so for each subscriber of its channel: two of a server's
-/// larger reads.
+/// Bytes in flight per publisher, equal to two 64 KiB server reads.
 const WINDOW: usize = 128 << 10;
 
-/// Deliveries and bytes of payload in flight in all, at the most: what the slowest server delivers in
-/// ten seconds. Only the fan-out to 10,000 comes near.
+/// The limit on deliveries in flight, which the slowest server clears in ten seconds. Only the
+/// fan-out to 10,000 approaches it.
 const MAX_DELIVERIES: usize = 1 << 20;
+/// The limit on payload bytes in flight.
 const MAX_BYTES: usize = 256 << 20;
 
-/// How long a first lap may take beyond the time of a warm-up.
+/// The extra warm-up time allowed for completing the first lap.
 const MAX_EXTRA_WARM_UP: Duration = Duration::from_secs(15);
 
-/// Messages in flight at least, for each publisher.
+/// The minimum window per publisher, in messages.
 const MIN_MESSAGES: usize = 4;
 
-/// What a message is taken to have beside its payload, where bytes in flight become messages.
+/// The assumed protocol overhead per message, for converting the window from bytes to messages.
 const OVERHEAD: usize = 64;
 
-/// Messages given to a publisher's socket before the others and the replies have their turn.
+/// The number of messages that a publisher sends before the event loop runs again.
 const MESSAGES_PER_TURN: u64 = 4096;
 
-/// Subscribers that a stretch of consecutive publishes goes to, where each channel has one: the same
-/// whatever the number of channels, so that only that number differs.
+/// The number of subscribers that consecutive publishes rotate through. It is constant, so that
+/// scenarios differ only in the number of channels.
 const GROUP_SIZE: usize = 10;
 
-/// Where the work stands.
+/// The progress of a throughput run.
 struct State {
     scripts: Vec<Script>,
     counters: Vec<Counter>,
     filler: Vec<u8>,
-    /// Deliveries of each publish.
+    /// Deliveries per publish.
     fan_out: u64,
-    /// Deliveries in flight at the most.
+    /// The limit on deliveries in flight.
     max_in_flight: u64,
     received: u64,
-    /// Answers to publishes, and to barriers.
+    /// The number of publish acknowledgments received.
     acks: u64,
     barriers: u64,
-    /// What a publisher was told last that is neither.
+    /// The last unexpected input to a publisher, for error messages.
     unexpected: String,
 }
 
 impl Throughput {
-    /// Channels of each subscriber.
     pub fn channels_per_subscriber(&self) -> usize {
         self.channels.checked_div(self.subscribers).unwrap_or(0)
     }
 
-    /// The channel of the k-th publish of a lap, and whose it is: in turn through the channels of
-    /// one group of subscribers, then of the next.
+    /// Returns the channel and the subscriber of the `k`th publish of a lap.
+    ///
+    /// A lap covers all channels of one group of subscribers before it moves to the next group.
     pub fn target(&self, k: usize) -> (usize, usize) {
         if self.subscribers == 0 || self.channels == 1 {
             return (k, 0);
@@ -74,7 +75,7 @@ impl Throughput {
 impl Bench<'_> {
     pub fn throughput(mut self, config: &Throughput) -> Result<Sample> {
         let mut state = self.set_up(config)?;
-        // The first lap makes what a server remembers of each channel.
+        // Warm up for at least one lap, so that the server has created every channel.
         let lap = state.scripts[0].lap_len() as u64;
         let warm_up = Duration::from_secs_f64(self.seconds / 5.0);
         self.pump(config, &mut state, warm_up, if config.channels > 1 { lap } else { 0 })?;
@@ -85,7 +86,7 @@ impl Bench<'_> {
             0 => state.issued() - before.1,
             _ => state.received - before.0,
         };
-        // Across servers, the work is that of a message, however many receive it.
+        // In a cluster, CPU time is reported per message instead of per delivery.
         let (wall, sample) =
             measurement.finish(self.deployment, if self.deployment.is_pair() { state.issued() - before.1 } else { operations })?;
         state.verify_counts(config)?;
@@ -129,7 +130,8 @@ impl Bench<'_> {
         })
     }
 
-    /// Publishes for so long and at least so many, then waits until everything has arrived.
+    /// Publishes for `duration` and at least `min_messages` messages, then waits for all
+    /// deliveries.
     fn pump(&mut self, config: &Throughput, state: &mut State, duration: Duration, min_messages: u64) -> Result<()> {
         let protocol = self.protocol;
         let start = Instant::now();
@@ -142,7 +144,7 @@ impl Bench<'_> {
             let is_publishing = elapsed < duration || (state.issued() < min_issued && elapsed < duration + MAX_EXTRA_WARM_UP);
             let can_send_more = state.publish(&mut self.net, is_publishing)?;
             if !is_publishing && state.scripts.iter().all(Script::is_sent) {
-                // Where nobody receives, the server itself says that it is done.
+                // Without subscribers, only a barrier shows that the server has finished.
                 if state.fan_out == 0 && !barrier_sent {
                     barrier_sent = true;
                     let mut barrier = Vec::new();
@@ -172,7 +174,7 @@ impl Bench<'_> {
             self.net.wait(Some(if can_send_more { Duration::ZERO } else { Duration::from_millis(50) }))?;
             self.net.read_ready(&mut self.buffer, |index, conn, data| match index.checked_sub(config.publishers) {
                 Some(subscriber) => {
-                    // Those with wildcards get nothing but a PING now and then.
+                    // Wildcard subscribers receive only an occasional PING.
                     let Some(counter) = state.counters.get_mut(subscriber) else { return Ok(()) };
                     let completed =
                         counter.feed(data, |u| protocol.unit_len(u), |u| protocol.payload(u), &state.filler)?;
@@ -199,10 +201,11 @@ impl State {
         self.scripts.iter().map(|s| s.issued).sum()
     }
 
-    /// Gives the publishers' sockets what may be in flight; whether there would be more at once.
+    /// Sends as many messages as the window allows. Returns `true` if more could be sent
+    /// immediately.
     fn publish(&mut self, net: &mut crate::net::Net, is_publishing: bool) -> Result<bool> {
         let in_flight = self.issued() * self.fan_out - self.received;
-        // Half of the bound at a time, so that writes stay large.
+        // Wait until half of the window is free, so that writes stay large.
         let budget = match self.fan_out {
             _ if !is_publishing => 0,
             0 => MESSAGES_PER_TURN,
@@ -219,7 +222,7 @@ impl State {
         Ok(can_send_more)
     }
 
-    /// Compares each connection's count with what was published to its channels.
+    /// Checks each subscriber's count against the number of messages published to its channels.
     fn verify_counts(&self, config: &Throughput) -> Result<()> {
         let mut expected = vec![0; config.subscribers];
         for script in &self.scripts {

@@ -1,4 +1,4 @@
-//! Records what the hub has acknowledged and what clients have observed, and finds the differences. It does no I/O.
+//! Compares what the hub has acknowledged with what clients have observed. Performs no I/O.
 //!
 //! Every message, job, schedule, attachment and token is an *item* with a unique, ascending id. An observation may precede the
 //! acknowledgement. Items are dropped after [`RETAINED_ROUNDS`], which bounds memory.
@@ -28,27 +28,26 @@ promises! {
 
 /// The number of servers, and of subscribers to the pattern.
 pub const SERVERS: usize = 3;
-/// For so many rounds, an item is watched for duplicates, and attachments and revocations are verified again.
+/// Number of rounds for which an item is checked for duplicates, and attachments and revocations
+/// are reverified.
 pub const RETAINED_ROUNDS: usize = 3;
 
-/// The kinds of items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// A durable message, which every subscriber must receive.
     Message,
     Job,
-    /// A schedule that nobody tries to cancel.
+    /// A schedule for which no cancellation succeeded.
     Schedule,
     Cancellation,
     /// A message for the persistent MQTT session.
     Mqtt,
     /// An attachment, which every server must serve.
     Attachment,
-    /// The revocation of a token, which every server must refuse.
+    /// The revocation of a token, which every server must then reject.
     Revocation,
 }
 
-/// All of them.
 pub const KINDS: [Kind; 7] = [
     Kind::Message,
     Kind::Job,
@@ -59,7 +58,8 @@ pub const KINDS: [Kind; 7] = [
     Kind::Revocation,
 ];
 
-/// Something that a client or the harness has observed. `slot` is the index of a server, whatever its current name.
+/// An observation by a client or the harness. `slot` is the index of a server, which its
+/// replacements inherit.
 #[derive(Debug, Clone)]
 pub enum Fact {
     /// A server is about to start.
@@ -79,7 +79,7 @@ pub enum Fact {
         id: u64,
         attempt: u32,
     },
-    /// A worker has done a job, and is about to acknowledge it.
+    /// A worker has processed a job, and is about to acknowledge it.
     JobProcessed(u64),
     /// The hub has confirmed a worker's `ack`.
     JobAcked {
@@ -92,18 +92,18 @@ pub enum Fact {
         seq: u64,
     },
     MqttReceived(u64),
-    /// A `CONNACK` says that the session is not present.
+    /// A `CONNACK` reported that the session is not present.
     SessionLost,
     Uploaded {
         id: u64,
         path: String,
     },
-    /// A server has served an attachment with the right content.
+    /// A server has served an attachment with the correct content.
     Downloaded {
         id: u64,
         slot: usize,
     },
-    /// A server has answered 404, or with other content.
+    /// A server has responded with 404 or with the wrong content.
     Damaged {
         id: u64,
         slot: usize,
@@ -114,7 +114,7 @@ pub enum Fact {
         secret: String,
         server: String,
     },
-    /// A server has answered a login that began after the revocation.
+    /// A server has responded to a login that began after the revocation.
     Login {
         id: u64,
         slot: usize,
@@ -126,18 +126,19 @@ pub enum Fact {
 #[derive(Debug, Default)]
 struct Item {
     round: usize,
-    /// Set when the hub has acknowledged it.
+    /// Set once the hub has acknowledged the item.
     kind: Option<Kind>,
     /// The path of an attachment, or the secret of a token.
     handle: String,
-    /// The subscribers or slots that have confirmed it. Kinds with one observer use 0.
+    /// The subscribers or slots that have confirmed the item. Kinds with a single observer use 0.
     observers: BTreeSet<usize>,
-    /// The highest attempt with which a job was delivered, and those that were acknowledged.
+    /// The highest attempt number with which a job was delivered.
     last_attempt: u32,
     acked_attempts: Vec<u32>,
     /// The sequence numbers under which a schedule was published.
     seqs: BTreeSet<u64>,
-    /// The servers that may not know of a revocation yet: they were frozen, or the database was down.
+    /// The servers that may not have applied a revocation yet, because they were frozen or the
+    /// database was down.
     lagging: BTreeSet<String>,
 }
 
@@ -150,7 +151,7 @@ pub struct Outstanding {
     pub observer: usize,
 }
 
-/// The items of the last rounds.
+/// Tracks the items of the last [`RETAINED_ROUNDS`] rounds.
 #[derive(Debug, Default)]
 pub struct Ledger {
     pub violations: Violations,
@@ -159,12 +160,12 @@ pub struct Ledger {
     /// Items up to this id were dropped.
     dropped: u64,
     servers: [String; SERVERS],
-    /// The last id that each subscriber has received of each stream.
+    /// The last id received, keyed by subscriber and stream.
     last_received: HashMap<(usize, String), u64>,
 }
 
 impl Ledger {
-    /// Records a fact, and the promise that it breaks.
+    /// Records a fact, and the violation if it causes one.
     pub fn observe(&mut self, at: Time, fact: &Fact) {
         if let Some(promise) = self.apply(fact) {
             self.violations.push(promise, at, format!("{fact:?}"));
@@ -186,7 +187,8 @@ impl Ledger {
                 let last = self.last_received.insert((*subscriber, stream.clone()), *id);
                 return (last > Some(*id)).then_some(ORDER);
             }
-            // A slow worker may read an earlier attempt after the acknowledgement, so only the attempts tell the order.
+            // A slow worker may read an earlier attempt after the acknowledgment, so only attempt
+            // numbers establish the order.
             Fact::JobDelivered { id, attempt } => {
                 let item = self.item(*id)?;
                 item.last_attempt = item.last_attempt.max(*attempt);
@@ -282,7 +284,7 @@ impl Ledger {
         outstanding
     }
 
-    /// Ends a round. Whatever is outstanding is lost.
+    /// Ends a round, reporting every outstanding item as lost.
     pub fn finish_round(&mut self, at: Time) {
         for Outstanding { kind, id, observer, .. } in self.outstanding() {
             let promise = match kind {

@@ -1,6 +1,8 @@
-//! Checks that acknowledged state survives on both stores while servers are replaced, frozen and skewed, and the database is down.
+//! Checks that acknowledged state survives server replacement, freezes, clock skew and database
+//! outages, on both stores.
 //!
-//! Each round runs the [`workload`] during the faults of the [`rig`], heals everything, and waits until the [`ledger`] balances.
+//! Each round runs the [`workload`] while the [`rig`] injects faults, then heals them and waits
+//! until the [`ledger`] has no outstanding items.
 
 pub mod ledger;
 mod rig;
@@ -22,9 +24,10 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use workload::Workload;
 
-/// The seed unless `HUBBUB_SEED` is set.
+/// The seed used unless `HUBBUB_SEED` is set.
 const DEFAULT_SEED: u64 = 1;
-/// How long the hub may take to deliver everything after the faults: clock skew and leases, on a busy machine.
+/// Time allowed for delivering everything after the faults. Covers clock skew and lease expiry on a
+/// busy machine.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The ledger, and a transcript of the current round for debugging.
@@ -127,7 +130,7 @@ fn run(store: Backend) {
     assert!(failures.is_empty(), "promises were broken with HUBBUB_SEED={seed}:\n{failures}");
 }
 
-/// Waits until everything that was acknowledged is confirmed, and nothing more can be delivered.
+/// Waits until every acknowledged item is confirmed and no further deliveries are possible.
 fn wait_for_recovery(workload: &Workload<'_>, journal: &Journal) {
     journal.comment(format_args!("settling"));
     journal.ledger().reverify();
@@ -136,7 +139,7 @@ fn wait_for_recovery(workload: &Workload<'_>, journal: &Journal) {
         audit = workload.audit();
         let is_done = matches!(audit, Ok(true)) && journal.ledger().outstanding().is_empty();
         if !is_done {
-            // An audit costs the servers more than the usual pause of a wait allows for.
+            // An audit is too expensive to repeat at the default polling interval.
             std::thread::sleep(Duration::from_millis(500));
         }
         is_done.then_some(())

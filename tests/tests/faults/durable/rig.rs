@@ -15,30 +15,32 @@ use std::time::Duration;
 /// The largest offset of a server's clock, in seconds.
 const MAX_SKEW_S: i64 = 20;
 
-/// A fault. Servers are named by their slot.
+/// A fault. Servers are identified by slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// SIGKILL. The replacement has a new name and an empty data directory.
     Replace(usize),
     /// SIGSTOP.
     Freeze(usize),
-    /// PostgreSQL is stopped, or a process that does nothing holds SQLite's write lock.
+    /// PostgreSQL is stopped, or the test holds SQLite's write lock.
     Outage,
 }
 
-/// Faults that overlap, each with the time until the next one begins or all of them end.
+/// Overlapping faults, each with the delay until the next one starts or, for the last, until all
+/// end.
 pub type Episode = Vec<(Fault, Duration)>;
 
 /// The faults of one round.
 #[derive(Debug)]
 pub struct Plan {
-    /// The slot whose clock is wrong during all episodes, and by how many seconds.
+    /// The slot whose clock is skewed during all episodes, and the offset in seconds.
     pub skew: (usize, i64),
     pub episodes: Vec<Episode>,
 }
 
 impl Plan {
-    /// Chooses three episodes, each of which begins with another kind of fault. One server always keeps running.
+    /// Generates three episodes, each starting with a different kind of fault. At least one server
+    /// always keeps running.
     pub fn choose(rng: &mut Rng) -> Plan {
         let mut kinds = [0, 1, 2];
         rng.shuffle(&mut kinds);
@@ -64,7 +66,7 @@ impl Plan {
 
 /// The servers and their database.
 pub struct Rig {
-    // Field order matters: the servers must end before their database.
+    // Field order matters: the servers must be dropped before their database.
     hubs: [Option<Hub>; SERVERS],
     /// The client address of each slot, which a replacement takes over.
     pub addrs: [SocketAddr; SERVERS],
@@ -76,7 +78,7 @@ pub struct Rig {
 }
 
 impl Rig {
-    /// Starts everything. Returns `None` if a prerequisite is missing.
+    /// Starts the database and the servers. Returns `None` if a prerequisite is missing.
     pub fn start(store: Backend, journal: &Journal) -> Option<Rig> {
         let clocks = (0..SERVERS).map(|_| Clock::new()).collect::<Option<_>>()?;
         let postgres = match store {
@@ -106,12 +108,13 @@ impl Rig {
         self.hubs[slot].as_ref().expect("it runs")
     }
 
-    /// Injects the faults. Afterwards all servers run, and their clocks are right.
+    /// Injects the faults. On return, all servers are running and no clock is skewed.
     pub fn inject(&mut self, plan: &Plan, journal: &Journal) {
         let (skewed, seconds) = plan.skew;
         self.clocks[skewed].set_offset(seconds);
         for episode in &plan.episodes {
-            // These sleeps are the durations of faults and of the recovery between them, not waits for something.
+            // These sleeps pace the faults and the recovery between them; they do not wait for a
+            // condition.
             sleep(Duration::from_millis(1_500));
             for (fault, duration) in episode {
                 journal.comment(format_args!("begin {fault:?}"));
@@ -119,7 +122,8 @@ impl Rig {
                 sleep(*duration);
             }
 
-            // A server cannot start without the database, which a frozen one may have locked.
+            // Start replacements last: they need the database, which a frozen server may have
+            // locked.
             let mut faults: Vec<Fault> = episode.iter().map(|(fault, _)| *fault).collect();
             faults.sort_by_key(|fault| matches!(fault, Fault::Replace(_)));
             for fault in faults {
@@ -147,7 +151,7 @@ impl Rig {
             (Fault::Outage, Some((server, _))) => server.stop(),
             (Fault::Outage, None) => {
                 let lock = File::open(self.dir.path().join("data/hubbub.db.lock")).unwrap();
-                // If it stays locked, a frozen server holds it.
+                // If this times out, a frozen server already holds the lock.
                 self.sqlite_lock =
                     wait::within(Duration::from_secs(2), || lock.try_lock().ok()).map(|()| lock);
             }
@@ -173,7 +177,8 @@ impl Rig {
         let builder = self.clocks[slot].apply(builder).args(["--keep", "*.durable.>=1d"]);
         let builder = match &self.postgres {
             Some((_, url)) => builder.args(["--store", url]),
-            // The first server's directory has the file. The others find it through the run directory.
+            // The database file is in the first server's data directory. The others find it through
+            // the runtime directory.
             None if self.started == 0 => {
                 builder.run_dir(&self.dir.path().join("run")).data_dir(&self.dir.path().join("data"))
             }

@@ -1,11 +1,13 @@
-//! Shows that the ledger finds each kind of violation in records written by hand, and nothing in good ones.
+//! Tests of the ledger: it must detect every kind of violation in handwritten histories, and none
+//! in valid ones.
 
 use super::ledger::{self, Fact, Kind, Ledger, KINDS, RETAINED_ROUNDS};
 use crate::promises::Promise;
 use crate::record::Time;
 use std::collections::BTreeSet;
 
-/// Records that break exactly one promise. The servers are `s0`, `s1` and `s2`; the first number is an item's id.
+/// Histories that violate exactly one guarantee. The servers are `s0`, `s1` and `s2`; the first
+/// number of a step is the item's id.
 const INVALID: &[(Promise, &str)] = &[
     (ledger::CURSOR, "Message 1, received 1 0, received 1 2"),
     (ledger::DELIVERED_ONCE, "received 1 0, received 1 0"),
@@ -22,7 +24,8 @@ const INVALID: &[(Promise, &str)] = &[
     (ledger::SESSION, "session-lost"),
     (ledger::ATTACHMENT, "uploaded 1, downloaded 1 0, downloaded 1 1, damaged 1 2"),
     (ledger::ATTACHMENT, "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, settle, reverify"),
-    // By the server that revoked it, by a new one, for ever, and after all have refused it.
+    // Accepted by the revoking server, by a new server, indefinitely, and after all servers have
+    // rejected it.
     (ledger::REVOKED, "revoked 1 s0, accepted 1 0 s0, refused-by-all 1"),
     (ledger::REVOKED, "revoked 1 s0, starting 1 s3, accepted 1 1 s3, refused-by-all 1"),
     (ledger::REVOKED, "revoked 1 s0, refused 1 0 s0, refused 1 1 s1, accepted 1 2 s2"),

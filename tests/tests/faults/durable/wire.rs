@@ -1,11 +1,12 @@
-//! Minimal MQTT and HTTP clients. Unlike those of the harness, they return an error if their server fails.
+//! Minimal MQTT and HTTP clients. Unlike the harness clients, they return an error instead of
+//! panicking when the server fails.
 
 use hubbub_tests::brokers::{packet, text};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How long a server may be silent before a client gives it up.
+/// Timeout for connecting, reading and writing.
 pub const TIMEOUT: Duration = Duration::from_secs(3);
 
 fn connect(addr: SocketAddr) -> io::Result<TcpStream> {
@@ -37,15 +38,15 @@ pub fn http(addr: SocketAddr, request: &str, token: &str, body: &[u8]) -> io::Re
     Ok((head[9..12].parse().unwrap(), body))
 }
 
-/// A connection of MQTT 3.1.1.
+/// An MQTT 3.1.1 connection.
 pub struct Mqtt {
     stream: TcpStream,
-    /// Whether the hub had the session.
+    /// The Session Present flag of the `CONNACK`.
     pub is_resumed: bool,
 }
 
 impl Mqtt {
-    /// Connects. An empty client id asks for a clean session, and any other for a persistent one.
+    /// Connects with a clean session if `client_id` is empty, and with a persistent one otherwise.
     pub fn connect(addr: SocketAddr, client_id: &str, token: &str) -> io::Result<Mqtt> {
         let mut mqtt = Mqtt { stream: connect(addr)?, is_resumed: false };
         let flags = 0xc0 | u8::from(client_id.is_empty()) << 1;
@@ -63,7 +64,8 @@ impl Mqtt {
         Ok(())
     }
 
-    /// Publishes with QoS 1, and waits for `PUBACK`. The hub closes the connection instead of refusing.
+    /// Publishes with QoS 1 and waits for `PUBACK`. The hub rejects a publish by closing the
+    /// connection.
     pub fn publish(&mut self, topic: &str, payload: &str) -> io::Result<()> {
         let reply = self.request(&packet(0x32, &[&text(topic), &[0, 1], payload.as_bytes()]))?;
         assert_eq!(reply, (0x40, vec![0, 1]));

@@ -1,6 +1,7 @@
-//! The clients of one round, each on a thread of its own. They report to the journal what the hub acknowledges and delivers.
+//! The clients of one round. Each runs on its own thread and records the hub's acknowledgments and
+//! deliveries in the journal.
 //!
-//! An operation that fails is in doubt: it may have taken effect or not, so it is not reported.
+//! A failed operation may or may not have taken effect, so it is not recorded.
 
 use super::ledger::{Fact, Kind, Outstanding, SERVERS};
 use super::wire::{self, Mqtt};
@@ -20,14 +21,14 @@ use std::time::Duration;
 const MQTT_CLIENT_ID: &str = "device";
 const MQTT_TOPIC: &str = "home/door";
 const ALARMS: &str = "alarms.durable.a";
-/// Matches three durable channels and another one.
+/// Matches three durable channels and `feed.live`.
 const FEED: &str = "feed.>";
-/// The subscriber that keeps its own cursor. The others leave reconnecting and resuming to the library.
+/// The subscriber that tracks its own cursor. The others rely on the library to reconnect and
+/// resume.
 const ROAMING_SUBSCRIBER: usize = 2;
-/// How long a worker may take.
 const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The state that all clients share.
+/// State shared by all clients.
 pub struct Workload<'a> {
     journal: &'a Journal,
     addrs: [SocketAddr; SERVERS],
@@ -38,7 +39,7 @@ pub struct Workload<'a> {
     is_consuming: AtomicBool,
 }
 
-/// Stops the threads of a round when it is dropped, also by a panic.
+/// Stops the threads of a round when dropped, including during a panic.
 struct StopGuard<'a> {
     workload: &'a Workload<'a>,
     consumers: Vec<Client>,
@@ -62,7 +63,7 @@ impl<'a> Workload<'a> {
         Workload { journal, addrs, token, last_id: AtomicU64::new(0), is_producing, is_consuming }
     }
 
-    /// Runs all clients during `faults`, and then only the consumers during `settle`.
+    /// Runs all clients during `faults`, and then only the consumers during `recovery`.
     pub fn run(&'a self, rng: &mut Rng, faults: impl FnOnce(), recovery: impl FnOnce()) {
         self.is_producing.store(true, Ordering::Relaxed);
         self.is_consuming.store(true, Ordering::Relaxed);
@@ -124,7 +125,8 @@ impl<'a> Workload<'a> {
             repeat(400, Box::new(move |rng| self.publish(&durable, slot, Kind::Message, &channels, rng)));
             let channels = ["jobs.durable.a", "jobs.live"];
             repeat(1_200, Box::new(move |rng| self.publish(&jobs, slot, Kind::Job, &channels, rng)));
-            // These go on during an outage, and must not move a cursor past the durable ones.
+            // Live messages continue during an outage, and must not advance a cursor past durable
+            // ones.
             repeat(300, Box::new(move |_| drop(block_on(live.publish("feed.live", ())))));
         }
         repeat(500, Box::new(|rng| drop(self.schedule(rng))));
@@ -135,7 +137,8 @@ impl<'a> Workload<'a> {
         threads
     }
 
-    /// Connects a client that moves to another server if that of `slot` fails, and retries for longer than any fault.
+    /// Connects a client that fails over from the server in `slot` to the others, and retries for
+    /// longer than any fault lasts.
     fn client(&self, slot: usize) -> Client {
         let addrs: Vec<_> = (0..SERVERS).map(|n| self.addrs[(slot + n) % SERVERS].to_string()).collect();
         let options = Options::from_servers(&addrs.join(",")).token(&self.token).follow_redirects(false);
@@ -144,7 +147,7 @@ impl<'a> Workload<'a> {
         block_on(options.connect_timeout(wait::DEFAULT_TIMEOUT).connect()).unwrap()
     }
 
-    /// Connects a client that stays with one server.
+    /// Connects a client that never reconnects or fails over.
     fn login(&self, slot: usize, token: &str) -> Result<Client, Error> {
         let options = Options::new(self.addrs[slot].to_string()).token(token).reconnect(false).follow_redirects(false);
         block_on(options.connect_timeout(wire::TIMEOUT).command_timeout(wire::TIMEOUT).connect())
@@ -154,7 +157,7 @@ impl<'a> Workload<'a> {
         self.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Pipelines a few messages. The pauses let a fault strike between two of them.
+    /// Pipelines a few messages, with pauses so that a fault can occur between them.
     fn publish(&self, client: &Client, publisher: usize, kind: Kind, channels: &[&str], rng: &mut Rng) {
         let mut sent = Vec::new();
         for _ in 0..rng.u32(1..8) {
@@ -184,7 +187,7 @@ impl<'a> Workload<'a> {
         }
     }
 
-    /// Resumes on another server every second or two, as a program with a resume file would.
+    /// Repeatedly resumes from `cursor` on a random server, as a program with a resume file would.
     fn roam(&self, mut cursor: Cursor, mut rng: Rng) {
         while self.is_consuming.load(Ordering::Relaxed) {
             thread::sleep(Duration::from_millis(rng.u64(..300)));
@@ -194,7 +197,7 @@ impl<'a> Workload<'a> {
             self.journal
                 .comment(format_args!("subscriber {ROAMING_SUBSCRIBER} resumes at {cursor} on slot {slot}"));
 
-            // It may leave in the middle of the replay.
+            // The client may disconnect in the middle of the replay.
             thread::sleep(Duration::from_millis(rng.u64(..1_500)));
             while let Some(Some(delivery)) = feed.next().now_or_never() {
                 self.record_delivery(ROAMING_SUBSCRIBER, &delivery);
@@ -214,7 +217,7 @@ impl<'a> Workload<'a> {
             let ((id, _), attempt) =
                 (serde_json::from_str::<(u64, usize)>(job.data.get()).unwrap(), job.attempt);
             self.journal.record(Fact::JobDelivered { id, attempt });
-            // Some jobs are abandoned at first, so their lease has to expire.
+            // Abandon the first attempt of some jobs, so that their lease must expire.
             if attempt == 1 && id % 50 == 0 {
                 continue;
             }
@@ -225,9 +228,11 @@ impl<'a> Workload<'a> {
         }
     }
 
-    /// Schedules a message. Some are cancelled through another server, at about the time when they are due.
+    /// Schedules a message, and sometimes cancels it through a random server at about the time it
+    /// is due.
     fn schedule(&self, rng: &mut Rng) -> Result<(), Error> {
-        // The faults of a round wait for its first cancellation, which must be in time on a busy machine too.
+        // Faults start only after a round's first cancellation, so that one must succeed even on a
+        // busy machine.
         let is_first = self.journal.ledger().acknowledged(Kind::Cancellation) == 0;
         let (id, delay_ms) = (self.next_id(), if is_first { 20_000 } else { rng.u64(100..2_000) });
         let schedule = json!({"channel": ALARMS, "at": format!("{delay_ms}ms"), "data": id});
@@ -242,7 +247,7 @@ impl<'a> Workload<'a> {
         let client = self.login(rng.usize(..SERVERS), &self.token)?;
         let kind = match block_on(client.command::<Value>("cancel", json!({"schedule_id": scheduled.id}))) {
             Ok(_) => Kind::Cancellation,
-            // It was too late.
+            // The schedule has already fired.
             Err(Error::Rejected(error)) if error.code == Code::BadArgument => Kind::Schedule,
             Err(error) => return Err(error),
         };
@@ -250,7 +255,8 @@ impl<'a> Workload<'a> {
         Ok(())
     }
 
-    /// Connects to one server after the other, receives a few messages, and is away for a while.
+    /// Repeatedly connects to a random server, receives a few messages, and goes offline for a
+    /// while.
     fn mqtt_device(&self, mut rng: Rng) {
         while self.is_consuming.load(Ordering::Relaxed) {
             let slot = rng.usize(..SERVERS);
@@ -288,9 +294,10 @@ impl<'a> Workload<'a> {
         }
     }
 
-    /// Creates a token, uses it, and revokes it, each through any server.
+    /// Creates, uses and revokes a token, each on a random server.
     fn revoke(&self, rng: &mut Rng) -> Result<(), Error> {
-        // The expiry keeps tokens whose deletion has failed within the account's quota. The ledger drops them sooner.
+        // The expiry keeps tokens that could not be deleted from exhausting the account's quota.
+        // The ledger drops them sooner.
         let create = json!({"action": "create", "of": "bob", "expires": "15m"});
         let token: TokenReply =
             block_on(self.login(rng.usize(..SERVERS), &self.token)?.command("token", create))?;
@@ -322,8 +329,9 @@ impl<'a> Workload<'a> {
         self.journal.record(Fact::Login { id, slot, server, is_accepted });
     }
 
-    /// Checks the outstanding attachments and revocations, and reads the published schedules. Returns whether no schedule or job
-    /// was left in the database before that, so that none can still be delivered.
+    /// Verifies the outstanding attachments and revocations, and records the schedules that have
+    /// fired. Returns `true` if the database had no schedules or jobs left beforehand, so that no
+    /// further deliveries are possible.
     pub fn audit(&self) -> Result<bool, Error> {
         let admin = self.login(0, &self.token)?;
         let command = |op, args| block_on(admin.command::<Value>(op, args));

@@ -1,4 +1,5 @@
-//! How connections of the protocol end: silence, a drain, a shutdown and who may ask for one.
+//! Closing of connections by idle timeout, drain and shutdown, and authorization of shutdown
+//! requests.
 
 use super::{Form, Connection, FORMS};
 use hubbub_tests::wire::frame;

@@ -1,5 +1,5 @@
-//! Bytes that are not what they should be: each has its error in the protocol, and the connection goes on
-//! where the next frame can be found.
+//! Malformed input produces a protocol error. The connection stays open as long as the framing is
+//! intact.
 
 use super::{Form, Connection, FORMS};
 use hubbub_tests::wire::frame;
@@ -94,7 +94,8 @@ fn large_frame_is_accepted_and_oversized_frame_disconnects() {
         conn.socket.send((1_u32 << 20 | 1).to_be_bytes());
         conn.expect_error(413, "a frame may have at most 1048576 bytes, and 1048577 were announced");
         conn.expect_closed();
-        // Native until the first frame is whole: what is too long is not read.
+        // The protocol is native until the first frame is complete, and an oversized frame is never
+        // read.
         let mut conn = Connection::connect(&hub, form);
         conn.socket.send([0x08, 0xff, 0xff, 0xff]);
         assert!(conn.read_frame().unwrap().contains("too-large"));
@@ -144,7 +145,7 @@ fn hostile_clients_do_not_affect_others() {
         let mut conn = Connection::connect(&hub, Form::Plain);
         let body =
             format!(r#"{{"name":"{}","data":{}"#, "\u{1}".repeat(n as usize % 9), "{".repeat(n as usize));
-        // The hub may have closed already.
+        // The hub may already have closed the connection.
         let _ = conn.socket.try_send(frame(body.as_bytes()));
         let _ = conn.socket.try_send(n.wrapping_mul(2_654_435_761).to_be_bytes());
         if n % 3 == 0 {

@@ -1,4 +1,5 @@
-//! The client side, against the real hub: the library's connection, and `hubbub persistent`.
+//! The client library's `persistent` module and the `hubbub persistent` command, against a real
+//! hub.
 
 use super::{Form, Connection, FORMS};
 use futures::executor::block_on;
@@ -50,7 +51,7 @@ fn keep_alive_outlasts_idle_timeout() {
             let options = options(&hub, form).keep_alive(Some(Duration::from_millis(200)));
             connections.push(options.connect().await.unwrap());
         }
-        // The server's own patience is the clock: twice a connection that is not kept ends.
+        // Wait for two idle timeouts, measured by letting two idle connections expire in turn.
         for form in FORMS {
             let mut idle = Connection::open(&hub, form);
             idle.expect_frame(&form.raw_response("Close", "null"));

@@ -1,5 +1,5 @@
-//! Services as the protocol requests them: the hub's own, those of clients, and what becomes of a request
-//! whose provider does not answer.
+//! Service requests over the `persistent` protocol: built-in services, client providers, and
+//! provider failures.
 
 use super::{Form, Connection, FORMS};
 use hubbub_tests::wire::frame;
@@ -43,7 +43,7 @@ fn pickle_class_is_stripped_from_request_data() {
     conn.expect_frame(
         r#"{"py/object": "pc_protocol.mresponses.EchoResponse", "data": {"py/object": "pc_protocol.mresponses.EchoResponse.EchoData"}}"#,
     );
-    // Without classes it is data like any other.
+    // In the plain form, `py/object` is ordinary data.
     let mut conn = Connection::open(&hub, Form::Plain);
     conn.send_request("Echo", r#"{"py/object":"x.Y"}"#);
     conn.expect_frame(&Form::Plain.raw_response("Echo", r#"{"py/object":"x.Y"}"#));
@@ -91,7 +91,7 @@ fn request_fails_over_when_provider_disconnects() {
         });
         let mut conn = Connection::open(&hub, form);
         conn.send_request("Shout", r#""hi""#);
-        // Whoever is asked dies without a word.
+        // The provider that receives the request disconnects without responding.
         let chosen = wait::until("one of them to be asked", || {
             workers.iter_mut().position(|worker| !worker.drain_events().is_empty())
         });
@@ -140,7 +140,7 @@ fn responses_preserve_request_order() {
         for n in [1, 3] {
             let request = worker.event();
             assert_eq!(request.get("data"), &json!(n));
-            // What is behind it waits: the worker is not asked twice at once.
+            // Later requests wait, so the worker never has two at once.
             assert!(worker.drain_events().is_empty());
             let id = request.get("request_id").clone();
             worker.call_json(json!({"op": "respond", "request_id": id, "data": n * 10})).ok();
@@ -169,8 +169,8 @@ fn disconnect_cancels_pending_request() {
     }
 }
 
-/// Old clients write the length and the message in two writes, and leave the socket as it is: the
-/// second waits for the acknowledgement of the first, which systems like to delay by 40 ms.
+/// Legacy clients write the length and the body separately, with Nagle's algorithm enabled. The
+/// second write waits for the ACK of the first, which delayed ACKs can hold back for 40 ms.
 #[test]
 fn split_write_does_not_stall_on_delayed_ack() {
     let hub = Hub::start();
@@ -185,7 +185,8 @@ fn split_write_does_not_stall_on_delayed_ack() {
             conn.expect_frame(&form.raw_response("Echo", "7"));
             started.elapsed()
         };
-        // Linux acknowledges the first segments at once. After those, the defect delays every round trip; load only some.
+        // Linux acknowledges the first segments immediately, so warm up. Delayed ACKs would then
+        // slow every round trip, whereas machine load slows only some.
         for _ in 0..30 {
             round_trip();
         }

@@ -1,14 +1,16 @@
-//! The permission matrix for MQTT and NATS. Each operation needs the same rights as its native command, and counts as allowed
-//! only if it has its effect.
+//! The permission matrix for MQTT and NATS.
+//!
+//! Each operation requires the same permission as the equivalent native command, and counts as
+//! allowed only if it takes effect.
 
 use super::{restrict, permission_matrix};
 use hubbub_tests::brokers::{packet, text, Connect, Mqtt, Nats};
 use hubbub_tests::{Client, Hub};
 
-/// MQTT 5, section 2.4.
+/// MQTT 5.0 §2.4.
 const NOT_AUTHORIZED: u8 = 0x87;
 
-/// One principal, and a channel `team.NAME` that no other attempt uses.
+/// One principal's attempt at one operation, on its own channel `team.NAME`.
 struct Attempt<'a> {
     hub: &'a Hub,
     admin: Client,
@@ -22,7 +24,8 @@ type Row = (&'static str, &'static str, fn(&mut Attempt<'_>) -> bool);
 fn assert_permissions(rows: &[Row]) {
     let hub = restrict(Hub::with(["--nats", "127.0.0.1:0"]));
     let mut admin = hub.operator();
-    // Anonymous clients get past CONNECT, and NATS clients can receive replies and discover services.
+    // These rules let anonymous clients connect, and let NATS clients receive replies and discover
+    // services.
     admin.call("allow everyone lobby read-write").ok();
     admin.call("allow everyone %24SRV.> read-write").ok();
     let mut token =
