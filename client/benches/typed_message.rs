@@ -74,33 +74,33 @@ fn batch() -> Batch {
     let mut size = 0;
     while size < SIZE {
         let next = record(batch.records.len() as u64);
-        size += serde_json::to_string(&next).expect("records are JSON").len() + 1;
+        size += serde_json::to_string(&next).expect("records serialize").len() + 1;
         batch.records.push(next);
     }
     batch
 }
 
 fn value() -> Value {
-    serde_json::to_value(batch()).expect("a batch is JSON")
+    serde_json::to_value(batch()).expect("the batch serializes")
 }
 
 fn dump_typed(dialect: Dialect, batch: &Batch, out: &mut Vec<u8>) {
     out.clear();
     push_request(dialect, MODULES, "normalize", out, |out| serde_json::to_writer(out, batch))
-        .expect("a batch can be written");
+        .expect("the batch serializes");
 }
 
 fn dump_plain(value: &Value, out: &mut Vec<u8>) {
     out.clear();
-    serde_json::to_writer(out, value).expect("a value can be written");
+    serde_json::to_writer(out, value).expect("the value serializes");
 }
 
 /// Decodes a response the way the client library does.
 fn load_typed(dialect: Dialect, frame: &[u8]) -> Batch {
     let text = std::str::from_utf8(&frame[4..]).expect("frames are UTF-8");
-    let message = Message::parse_canonical(text, dialect).expect("an answer as the hub writes it");
+    let message = Message::parse_canonical(text, dialect).expect("a canonical response");
     assert!(message.error().is_none());
-    serde_json::from_str(&message.payload()).expect("the type that was written")
+    serde_json::from_str(&message.payload()).expect("the payload deserializes")
 }
 
 fn load_plain(json: &[u8]) -> Value {
@@ -109,19 +109,19 @@ fn load_plain(json: &[u8]) -> Value {
 
 /// Encodes a response the way the hub does.
 fn response_frame(dialect: Dialect) -> Vec<u8> {
-    let json = serde_json::to_string(&batch()).expect("a batch is JSON");
+    let json = serde_json::to_string(&batch()).expect("the batch serializes");
     let type_name = match dialect {
         Dialect::Plain => "normalize-res".to_owned(),
         Dialect::Pickle => hubbub_shared::persistent::classes::response_class(MODULES, "Normalize"),
     };
     let mut frame = Vec::new();
     push_response(dialect, &type_name, hubbub_shared::encoding::Payload::Json(&json), &mut frame);
-    assert!(load_typed(dialect, &frame) == batch(), "what is read is what was written");
+    assert!(load_typed(dialect, &frame) == batch(), "the batch round-trips");
     frame
 }
 
 fn plain_json() -> Vec<u8> {
-    serde_json::to_vec(&value()).expect("a value is JSON")
+    serde_json::to_vec(&value()).expect("the value serializes")
 }
 
 const DIALECTS: [Dialect; 2] = [Dialect::Plain, Dialect::Pickle];
@@ -174,7 +174,7 @@ fn print_ratios() {
         batch.records.len(),
         json.len()
     );
-    println!("{:8} {:6} {:>10} {:>10} {:>7}", "form", "", "typed", "plain", "ratio");
+    println!("{:8} {:6} {:>10} {:>10} {:>7}", "dialect", "", "typed", "plain", "ratio");
     let mut worst: f64 = 0.0;
     let mut row = |dialect: Dialect, operation: &str, (typed, plain): (Duration, Duration)| {
         let ratio = typed.as_secs_f64() / plain.as_secs_f64();
@@ -191,7 +191,7 @@ fn print_ratios() {
         row(dialect, "load", medians(|| load_typed(dialect, &frame), || load_plain(&json)));
     }
     let verdict = if worst <= MAX_RATIO { "met" } else { "missed" };
-    println!("the target, {MAX_RATIO} at the most both ways, is {verdict}: the worst ratio is {worst:.2}\n");
+    println!("target ratio of at most {MAX_RATIO} {verdict}: the worst ratio is {worst:.2}\n");
 }
 
 fn main() {

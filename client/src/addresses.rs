@@ -168,7 +168,7 @@ mod tests {
             "a hub that has just started"
         );
         cluster.update(&list("1:1 2:1 3:1 4:1 5:1 6:1 c:1"));
-        assert_eq!(cluster.older, ["a:1"], "enough are known");
+        assert_eq!(cluster.older, ["a:1"], "older addresses only fill up to the target count");
     }
 
     #[test]

@@ -101,16 +101,17 @@ impl ReconnectSchedule {
 
     /// Returns the next round. `jitter` is a random value from 0 to 1.
     pub(crate) fn next(&mut self, jitter: f64) -> Round {
-        let own = match self.redirected && self.rounds() == 0 {
-            true => Duration::ZERO,
-            false => self.backoff.delay(self.rounds(), jitter),
+        let backoff_delay = if self.redirected && self.rounds() == 0 {
+            Duration::ZERO
+        } else {
+            self.backoff.delay(self.rounds(), jitter)
         };
-        let delay = std::mem::take(&mut self.requested_delay) + own;
-        let short = INITIAL_ATTEMPT_TIMEOUT.saturating_mul(1u32.checked_shl(self.rounds).unwrap_or(u32::MAX));
-        let timeout = match self.has_multiple_addresses {
-            true => short.min(self.connect_timeout),
-            false => self.connect_timeout,
-        };
+        let delay = std::mem::take(&mut self.requested_delay) + backoff_delay;
+
+        let scaled = INITIAL_ATTEMPT_TIMEOUT.saturating_mul(1u32.checked_shl(self.rounds).unwrap_or(u32::MAX));
+        let timeout =
+            if self.has_multiple_addresses { scaled.min(self.connect_timeout) } else { self.connect_timeout };
+
         self.rounds = self.rounds.saturating_add(1);
         Round { delay, timeout }
     }
@@ -142,10 +143,10 @@ mod tests {
         let rounds: Vec<_> = (0..4).map(|_| several.next(1.0)).map(|r| (r.delay, r.timeout)).collect();
         let expected = [(100, 1000), (200, 2000), (400, 4000), (800, 5000)].map(|(a, b)| (a * MS, b * MS));
         assert_eq!(rounds, expected);
-        assert_eq!(schedule(1, false, 0, 0).next(1.0).timeout, TIMEOUT, "nobody else waits for its turn");
+        assert_eq!(schedule(1, false, 0, 0).next(1.0).timeout, TIMEOUT, "a single address gets the full timeout");
         assert_eq!(schedule(2, false, 0, 0).next(1.0).stagger(), 250 * MS);
         let mut continued = schedule(3, false, 0, several.rounds());
-        assert_eq!(continued.next(1.0), Round { delay: 1600 * MS, timeout: 1000 * MS }, "it did not last");
+        assert_eq!(continued.next(1.0), Round { delay: 1600 * MS, timeout: 1000 * MS }, "backoff continues after a short-lived connection");
     }
 
     #[test]
@@ -154,7 +155,7 @@ mod tests {
         let mut redirected = schedule(2, true, 2000, 0);
         assert_eq!(redirected.next(0.0).delay, 2000 * MS);
         assert_eq!(redirected.next(0.0).delay, 100 * MS);
-        assert_eq!(schedule(2, true, 0, 3).next(0.0).delay, 400 * MS, "sent to and fro");
+        assert_eq!(schedule(2, true, 0, 3).next(0.0).delay, 400 * MS, "repeated redirects back off");
         assert!(schedule(1, true, u64::MAX, 99).next(1.0).delay <= MAX_REQUESTED_DELAY + Backoff::default().max);
     }
 }

@@ -65,7 +65,7 @@ struct Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.send_buffer.close("every handle to the client was dropped");
+        self.shared.send_buffer.close("all client handles were dropped");
     }
 }
 
@@ -172,7 +172,7 @@ impl Client {
         let (addr, options) = (self.addr(), &self.handle.shared.options);
         let timeout = options.command_timeout;
         let result = rt::timeout(timeout, http::upload(&addr, options, channel, name, content)).await;
-        result.unwrap_or_else(|| Err(Error::Timeout { operation: "the upload".to_owned(), after: timeout }))
+        result.unwrap_or_else(|| Err(Error::Timeout { operation: "upload".to_owned(), after: timeout }))
     }
 
     /// Sends an arbitrary command and deserializes its reply.
@@ -257,7 +257,7 @@ impl Client {
         self.ping().await?;
         self.wait_for_retries().await?;
         if let Some(reason) = send_buffer.confirm(sent) {
-            return Err(Error::disconnected(format!("messages may be lost: {reason}")));
+            return Err(Error::disconnected(format!("messages may have been lost: {reason}")));
         }
         match self.session(Session::take_unacked_error) {
             Some(error) => Err(Error::Rejected(error)),
@@ -367,7 +367,7 @@ impl Client {
         since: Option<Since>,
     ) -> Result<Subscription, Error> {
         if patterns.is_empty() {
-            return Err(Error::BadArgument("name at least one channel to subscribe to".into()));
+            return Err(Error::BadArgument("at least one channel is required to subscribe".into()));
         }
         let options = &self.handle.shared.options;
         let (sender, receiver) = queue(options.queue_capacity, options.queue_bytes);
@@ -378,9 +378,9 @@ impl Client {
             };
             if let Some(pattern) = patterns.iter().find(conflicts) {
                 let detail = if since.is_some() {
-                    "so this one cannot start in the past"
+                    "so its history cannot be replayed"
                 } else {
-                    "in another group or in none"
+                    "with a different group or without a group"
                 };
                 return Err(Error::BadArgument(format!(
                     "this client is already subscribed to {pattern}, {detail}"
@@ -453,7 +453,7 @@ impl Client {
         match self.exchange("request", line, CommandKind::Other, timeout.saturating_add(TIMEOUT_GRACE)).await {
             Ok(reply) => Ok(parse_reply::<RequestReply>("request", &reply)?.data),
             Err(Error::Rejected(error)) if error.code == Code::Timeout => {
-                Err(Error::Timeout { operation: format!("the answer of {service}"), after: timeout })
+                Err(Error::Timeout { operation: format!("request to {service}"), after: timeout })
             }
             Err(error) => Err(error),
         }
@@ -479,9 +479,12 @@ impl Client {
     }
 
     pub(crate) fn end_service(&self, service: &str) {
-        self.send_now(|session| match session.unserve(service, None) {
-            true => line::unserve(service, session.next_id()),
-            false => Vec::new(),
+        self.send_now(|session| {
+            if session.unserve(service, None) {
+                line::unserve(service, session.next_id())
+            } else {
+                Vec::new()
+            }
         });
     }
 
@@ -504,9 +507,10 @@ impl Client {
     pub async fn close(self) -> Result<(), Error> {
         let shared = &self.handle.shared;
         self.session(|session| session.is_closing = true);
-        let result = match shared.send_buffer.is_connected() {
-            true => self.call_raw("close", Line::new("close")).await,
-            false => Err(Error::disconnected("there is no connection")),
+        let result = if shared.send_buffer.is_connected() {
+            self.call_raw("close", Line::new("close")).await
+        } else {
+            Err(Error::disconnected("not connected"))
         };
         shared.send_buffer.close("closed by this client");
         let task = self.handle.task.lock().take();
@@ -602,7 +606,7 @@ impl Client {
         self.check_length(&line)?;
         let shared = &self.handle.shared;
         let timeout = shared.options.command_timeout;
-        self.with_timeout(timeout, "waiting for room to send", shared.send_buffer.send(&line, true, |_| ())).await
+        self.with_timeout(timeout, "waiting for send buffer space", shared.send_buffer.send(&line, true, |_| ())).await
     }
 
     /// Queues the lines returned by `build` without waiting. They are discarded if there is no
@@ -619,7 +623,7 @@ impl Client {
         if line.len() - 1 <= max {
             return Ok(());
         }
-        let message = format!("a command may have at most {max} bytes, and this one has {}", line.len() - 1);
+        let message = format!("command is too large: the limit is {max} bytes, got {}", line.len() - 1);
         Err(Error::Rejected(ProtocolError::new(Code::TooLarge, message)))
     }
 

@@ -137,7 +137,7 @@ impl Connection {
             let lingering = async {
                 shared.send_buffer.closed().await;
                 rt::sleep(LINGER).await;
-                Disconnect::from("closed, though not everything could be sent".to_owned())
+                Disconnect::from("closed before all data could be sent".to_owned())
             }
             .fuse();
             pin_mut!(reading, writing, idle_watchdog, retrying, lingering);
@@ -213,11 +213,11 @@ async fn handshake(
                 let scheme =
                     if matches!(stream, Stream::Tls(_)) { addresses::HTTPS } else { addresses::HTTP };
                 let authority = addr.strip_prefix(addresses::TLS).unwrap_or(addr);
-                let advice = format!("the server speaks HTTP, as a proxy does; use {scheme}{authority}");
+                let advice = format!("the server responded with HTTP and may be a proxy; use {scheme}{authority}");
                 return Err(connect_error(io::Error::new(io::ErrorKind::InvalidData, advice)).into());
             }
             let incoming = Incoming::parse(line)
-                .map_err(|error| Error::BadReply(format!("{addr} does not answer like a hub: {error}")))?;
+                .map_err(|error| Error::BadReply(format!("{addr} does not appear to be a hub: {error}")))?;
             match incoming {
                 Incoming::Reply { re, result: Ok(ok) } if re.as_ref().is_some_and(|re| re.get() == "0") => {
                     let mut hello: HelloReply = serde_json::from_str(ok.get())
@@ -231,9 +231,10 @@ async fn handshake(
                 }
                 Incoming::Reply { re: _, result: Ok(_) } => {}
                 Incoming::Reply { re: _, result: Err(error) } => {
-                    let closing = match is_server_specific(&error) {
-                        true => rt::timeout(CLOSING_EVENT_TIMEOUT, read_closing_event(stream, lines)).await.flatten(),
-                        false => None,
+                    let closing = if is_server_specific(&error) {
+                        rt::timeout(CLOSING_EVENT_TIMEOUT, read_closing_event(stream, lines)).await.flatten()
+                    } else {
+                        None
                     };
                     return Err(ConnectFailure::rejected(error, closing, options));
                 }
@@ -247,7 +248,7 @@ async fn handshake(
             if let Some(error) = rejection {
                 return Err(ConnectFailure::rejected(error, None, options));
             }
-            let message = "the connection was closed before the answer to hello";
+            let message = "connection closed before the reply to hello";
             return Err(connect_error(io::Error::new(io::ErrorKind::UnexpectedEof, message)).into());
         }
     }
@@ -290,7 +291,7 @@ async fn read_loop(
             match Incoming::parse(line) {
                 Ok(item) => incoming.push(item),
                 // If this was a message, the next one reveals the gap.
-                Err(error) => log::warn!("ignored a line of {} bytes from the hub: {error}", line.len()),
+                Err(error) => log::warn!("ignoring an invalid line of {} bytes from the hub: {error}", line.len()),
             }
         }
         if let Some(disconnect) = dispatch(&mut incoming, shared) {
@@ -312,7 +313,9 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
     if incoming.is_empty() {
         return None;
     }
-    let (mut effects, mut needs_login) = (Effects::default(), false);
+
+    let mut effects = Effects::default();
+    let mut needs_login = false;
     // When a stream ends here, its consumer may resubscribe immediately, so the `unsubscribe` must
     // be queued under the same lock.
     shared.send_buffer.update(|bytes, unconfirmed| {
@@ -345,10 +348,10 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
         shared.send_buffer.on_checkpoint(count);
     }
     if needs_login {
-        return Some("the hub requires a login now".to_owned().into());
+        return Some("the hub now requires a login".to_owned().into());
     }
     let closing = effects.closing?;
-    let Closing { error: error, retry_ms, mut alternate_servers, .. } = closing;
+    let Closing { error, retry_ms, mut alternate_servers, .. } = closing;
     shared.options.apply_transport(&mut alternate_servers);
     let reason = format!("{}: {}", error.code, error.message);
     let revocation = Some(error).filter(|error| error.code == Code::NotAllowed);
@@ -431,7 +434,7 @@ async fn detect_idle(shared: &Shared, received: &AtomicU64) -> Disconnect {
             shared.send_buffer.send_now(|lines| lines.extend(Line::new("ping").finish(Some(id))));
         }
     }
-    format!("no sign of life from the hub for {} s", (interval * detector.idle_checks).as_secs_f64()).into()
+    format!("no data from the hub for {} s", (interval * detector.idle_checks).as_secs_f64()).into()
 }
 
 /// Counts consecutive checks during which no data arrived.

@@ -42,7 +42,7 @@ pub enum Error {
     },
     /// The server's certificate is neither issued by a trusted certificate authority nor
     /// [pinned](crate::Options::fingerprint).
-    #[error("nobody vouches for the certificate of {addr}; its fingerprint is {fingerprint}")]
+    #[error("the certificate of {addr} is not trusted; its fingerprint is {fingerprint}")]
     UntrustedCertificate {
         /// The server's address, as `HOST:DEFAULT_PORT`.
         addr: String,
@@ -67,7 +67,7 @@ pub enum Error {
         reason: String,
     },
     /// The hub's reply is malformed or does not match the command.
-    #[error("the hub answered with something else: {0}")]
+    #[error("unexpected reply from the hub: {0}")]
     BadReply(String),
     /// An argument is invalid, so no command was sent.
     #[error("{0}")]

@@ -102,6 +102,6 @@ mod tests {
         tracker.record("one more", 1, None);
         assert_eq!(tracker.0.len(), MAX_ORIGINS);
         assert_eq!(tracker.record("0", 4, None), SeqStatus::Gap(1), "seen recently");
-        assert_eq!(tracker.record("1", 9, None), SeqStatus::InOrder, "forgotten");
+        assert_eq!(tracker.record("1", 9, None), SeqStatus::InOrder, "evicted");
     }
 }

@@ -161,11 +161,11 @@ impl Response {
         match serde_json::from_slice::<Problem>(&self.body) {
             Ok(problem) => ProtocolError::new(code, problem.error).into(),
             Err(_) if code == Code::TooLarge => {
-                ProtocolError::new(code, "a proxy refuses a file of this size").into()
+                ProtocolError::new(code, "a proxy rejected the file as too large").into()
             }
             Err(_) => {
                 let source =
-                    io::Error::other(format!("HTTP status {}, which is not from a hub", self.status));
+                    io::Error::other(format!("HTTP status {} from a server that is not a hub", self.status));
                 Error::Connect { addr: addr.to_owned(), source }
             }
         }
@@ -207,7 +207,7 @@ async fn read_response(mut stream: &Stream) -> io::Result<Response> {
 fn parse(bytes: &[u8]) -> io::Result<Option<Response>> {
     let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
     let mut head = httparse::Response::new(&mut fields);
-    let parsed = head.parse(bytes).map_err(|_| io::Error::other("the server does not answer with HTTP"))?;
+    let parsed = head.parse(bytes).map_err(|_| io::Error::other("the server did not respond with HTTP"))?;
     let httparse::Status::Complete(start) = parsed else { return Ok(None) };
 
     let fields =

@@ -84,7 +84,7 @@ impl Client {
 
     async fn send_job_command(&self, op: &str, message: &Message, mut args: serde_json::Value) -> Result<(), Error> {
         let Some(delivery) = &message.delivery else {
-            let reason = "this message came without a delivery: subscribe with subscribe_jobs";
+            let reason = "message has no delivery ID: subscribe with subscribe_jobs";
             return Err(Error::BadArgument(reason.into()));
         };
         args["delivery"] = json!(delivery);

@@ -35,7 +35,7 @@ async fn connect_with_redirect(addr: &str, identity: Identity<'_>, options: &Opt
         Err(failure) if options.follow_redirects && !failure.alternate_servers.is_empty() => failure,
         Err(failure) => return Err(failure.error),
     };
-    log::debug!("{addr} sends this client to {}: {}", redirect.alternate_servers.join(", "), redirect.error);
+    log::debug!("{addr} redirected the client to {}: {}", redirect.alternate_servers.join(", "), redirect.error);
     rt::sleep(Duration::from_millis(redirect.retry_ms).min(round.timeout)).await;
     let mut targets: Vec<&str> = redirect.alternate_servers.iter().map(String::as_str).collect();
     targets.retain(|other| *other != addr);
@@ -52,7 +52,7 @@ fn select_error(mut failures: Vec<Error>) -> Error {
     if let Some(index) = failures.iter().position(|error| matches!(error, Error::UntrustedCertificate { .. })) {
         return failures.swap_remove(index);
     }
-    let no_servers = || Error::BadArgument("name at least one server, as HOST:PORT".into());
+    let no_servers = || Error::BadArgument("at least one server address is required, as HOST:PORT".into());
     failures.pop().unwrap_or_else(no_servers)
 }
 
@@ -83,7 +83,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
         if start.elapsed() > shared.options.backoff.max {
             rounds = 0;
         }
-        log::debug!("the connection to {addr} ended: {}", disconnect.reason);
+        log::debug!("connection to {addr} ended: {}", disconnect.reason);
         shared.send_buffer.detach(&disconnect.reason);
         let is_closing = {
             let mut session = shared.session.lock();
@@ -122,8 +122,14 @@ async fn reconnect(
         (session.requested_name().map(str::to_owned), session.login.clone(), order)
     };
     let redirected = addresses.first().is_some_and(|first| disconnect.alternate_servers.contains(first));
-    let (backoff, limit) = (options.backoff, options.connect_timeout);
-    let mut schedule = ReconnectSchedule::new(backoff, limit, addresses.len(), redirected, disconnect.retry_ms, *rounds);
+    let mut schedule = ReconnectSchedule::new(
+        options.backoff,
+        options.connect_timeout,
+        addresses.len(),
+        redirected,
+        disconnect.retry_ms,
+        *rounds,
+    );
     let connecting = async {
         loop {
             let round = schedule.next(fastrand::f64());
@@ -145,7 +151,7 @@ async fn reconnect(
             // requesting it.
             name = name.filter(|_| !failures.iter().any(is_name_error));
             if let Some(error) = failures.last() {
-                log::debug!("cannot reconnect yet: {error}");
+                log::debug!("reconnect failed: {error}");
             }
         }
     }

@@ -115,7 +115,7 @@ impl Line {
     /// Adds an integer argument.
     pub(crate) fn number(mut self, key: &str, value: u64) -> Self {
         self.push_key(key);
-        write!(self.bytes, "{value}").expect("a vector takes all");
+        write!(self.bytes, "{value}").expect("writing to a Vec cannot fail");
         self
     }
 
@@ -135,7 +135,7 @@ impl Line {
 
     /// Adds an idempotency key, by which the hub detects a resent command.
     pub(crate) fn idempotency_key(mut self, prefix: &str, number: u64) -> Self {
-        write!(self.bytes, r#","once":"{prefix}{number}""#).expect("a vector takes all");
+        write!(self.bytes, r#","once":"{prefix}{number}""#).expect("writing to a Vec cannot fail");
         self.has_key = true;
         self
     }
@@ -163,7 +163,7 @@ impl Line {
     fn push_value(&mut self, value: impl Serialize) -> Result<(), Error> {
         let start = self.bytes.len();
         serde_json::to_writer(&mut self.bytes, &value)
-            .map_err(|error| Error::BadArgument(format!("cannot be written as JSON: {error}")))?;
+            .map_err(|error| Error::BadArgument(format!("cannot serialize as JSON: {error}")))?;
         // A `RawValue` is written verbatim and may contain newlines. They can only occur between
         // tokens, so replacing them is safe.
         let mut from = start;

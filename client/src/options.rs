@@ -302,11 +302,11 @@ impl Options {
     /// - [`Error::BadArgument`] if there is no address, or an address has no port.
     pub async fn connect(self) -> Result<Client, Error> {
         if self.servers.is_empty() {
-            return Err(Error::BadArgument("name at least one server, as HOST:PORT".into()));
+            return Err(Error::BadArgument("at least one server address is required, as HOST:PORT".into()));
         }
         if let Some(addr) = self.servers.iter().find(|addr| !has_port(addr)) {
             let message =
-                format!("{} is not an address: write HOST:PORT, such as {DEFAULT_CLIENT_ADDR}", quote(addr));
+                format!("invalid address {}: expected HOST:PORT, such as {DEFAULT_CLIENT_ADDR}", quote(addr));
             return Err(Error::BadArgument(message));
         }
         Client::open(self).await

@@ -112,7 +112,7 @@ impl State {
     fn send_checkpoint(&mut self) {
         self.checkpoint_in_flight = true;
         writeln!(self.bytes, r#"{{"op":"ping","id":"{CHECKPOINT_PREFIX}{}"}}"#, self.unacked_sent)
-            .expect("a vector takes all");
+            .expect("writing to a Vec cannot fail");
         let start = self.unacked_sent;
         self.unconfirmed.push_back(UnackedSegment { start, end: start, lines: Vec::new() });
     }
@@ -209,7 +209,8 @@ impl SendBuffer {
     pub(crate) fn update(&self, write: impl FnOnce(&mut Vec<u8>, &VecDeque<UnackedSegment>) -> Adoption) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        let (queued, mut discarded) = (state.bytes.len(), Vec::new());
+        let queued = state.bytes.len();
+        let mut discarded = Vec::new();
         let is_attached = matches!(state.gate, Gate::Restoring | Gate::Open);
         let adoption = write(if is_attached { &mut state.bytes } else { &mut discarded }, &state.unconfirmed);
         if adoption.adopts_all {
@@ -456,7 +457,7 @@ mod tests {
         send(&long);
         assert_eq!(try_take(&send_buffer).unwrap().len(), long.len() + 28);
         let mut late = Box::pin(send_buffer.send(b"late\n", true, |_| ()));
-        assert!(late.as_mut().now_or_never().is_none(), "too much is unanswered");
+        assert!(late.as_mut().now_or_never().is_none(), "too much data is unconfirmed");
         send_buffer.on_checkpoint(4);
         assert!(late.now_or_never().unwrap().is_ok());
     }

@@ -174,17 +174,17 @@ impl Options {
     pub async fn connect(self) -> Result<Connection, Error> {
         if !has_port(&self.addr) {
             let addr = quote(&self.addr);
-            let message = format!("{addr} is not an address: write HOST:PORT, such as {DEFAULT_CLIENT_ADDR}");
+            let message = format!("invalid address {addr}: expected HOST:PORT, such as {DEFAULT_CLIENT_ADDR}");
             return Err(Error::bad_argument(message));
         }
         if self.addr.starts_with(TLS) {
-            let message = "this protocol is spoken without encryption here: write HOST:PORT without tls://";
+            let message = "this client does not support TLS for the persistent protocol: use HOST:PORT without tls://";
             return Err(Error::bad_argument(message));
         }
         if !is_module_prefix(&self.module_prefix) {
             let module_prefix = quote(&self.module_prefix);
             return Err(Error::bad_argument(format!(
-                "{module_prefix} cannot stand before requests: write modules and a letter, such as {MODULES}"
+                "invalid module prefix {module_prefix}: expected a module path and a letter, such as {MODULES}"
             )));
         }
         let timeout = self.connect_timeout;
@@ -195,7 +195,7 @@ impl Options {
             let mut framed = Framed::new(stream, self.dialect, self.module_prefix.clone());
             let opened: OpenResponse = framed.exchange(OPEN, &()).await?;
             if opened.status != "OK" {
-                return Err(Error::bad_reply(format!("open: the status is {}", quote(&opened.status))));
+                return Err(Error::bad_reply(format!("open: unexpected status {}", quote(&opened.status))));
             }
             Ok((framed, opened))
         };
@@ -288,7 +288,7 @@ impl Connection {
     {
         if RESERVED_NAMES.contains(&service) {
             return Err(Error::bad_argument(format!(
-                "{service} is not a service: use the method of the connection"
+                "{service} is not a service: use the corresponding method of Connection"
             )));
         }
         self.shared.exchange(service, data).await
@@ -349,7 +349,7 @@ impl Shared {
         let exchange = async { self.framed.lock().await.exchange(name, data).await };
         let response = rt::timeout(self.request_timeout, exchange).await;
         *self.last_used.lock() = Instant::now();
-        let timed_out = || ClientError::Timeout { operation: format!("the answer of {name}"), after: self.request_timeout };
+        let timed_out = || ClientError::Timeout { operation: format!("request to {name}"), after: self.request_timeout };
         response.unwrap_or_else(|| Err(timed_out().into()))
     }
 }

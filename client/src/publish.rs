@@ -30,7 +30,7 @@ use std::collections::BTreeMap;
 /// # }).unwrap();
 /// ```
 #[derive(Debug)]
-#[must_use = "nothing is published before send or forget"]
+#[must_use = "the message is not published until `send` or `send_unacked` is called"]
 pub struct PublishBuilder<'a> {
     client: &'a Client,
     /// The partially built command, or the first error encountered.
@@ -89,10 +89,10 @@ impl<'a> PublishBuilder<'a> {
     }
 
     fn finish(self) -> Result<(&'a Client, Line), Error> {
-        let line = match self.headers.is_empty() {
-            true => self.line?,
-            false => self.line?.value("headers", &self.headers)?,
-        };
+        let mut line = self.line?;
+        if !self.headers.is_empty() {
+            line = line.value("headers", &self.headers)?;
+        }
         Ok((self.client, line))
     }
 }

@@ -56,8 +56,15 @@ pub(crate) struct Receiver<T> {
 
 /// Creates a queue that holds at most `max_items` items and `max_bytes` bytes.
 pub(crate) fn queue<T: QueueItem>(max_items: usize, max_bytes: usize) -> (Arc<Queue<T>>, Receiver<T>) {
-    let (items, bytes, ended, abandoned) = (VecDeque::new(), 0, false, false);
-    let state = State { items, bytes, waker: None, producer_waker: None, ended, error: None, abandoned };
+    let state = State {
+        items: VecDeque::new(),
+        bytes: 0,
+        waker: None,
+        producer_waker: None,
+        ended: false,
+        error: None,
+        abandoned: false,
+    };
     let queue = Arc::new(Queue { state: Mutex::new(state), max_items, max_bytes });
     (queue.clone(), Receiver { queue, batch: VecDeque::new() })
 }
@@ -128,7 +135,9 @@ impl<T: QueueItem> Queue<T> {
         state.error = error.cloned();
         let producer_waker = state.producer_waker.take();
         wake(state);
-        producer_waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = producer_waker {
+            waker.wake();
+        }
     }
 
     /// Returns `true` if the receiver has been dropped.
@@ -206,7 +215,9 @@ impl<T> Drop for Receiver<T> {
         // Drop the items outside the lock, because their destructors may run arbitrary code.
         drop(state);
         drop(remaining);
-        producer_waker.into_iter().for_each(Waker::wake);
+        if let Some(waker) = producer_waker {
+            waker.wake();
+        }
     }
 }
 
@@ -226,12 +237,12 @@ mod tests {
     fn item_and_byte_limits_are_enforced() {
         let (queue, mut receiver) = queue::<Vec<u8>>(3, 10);
         assert!(queue.push(vec![0; 50]).is_ok(), "one item always fits");
-        assert!(queue.push(vec![1]).is_err(), "the bytes are used up");
+        assert!(queue.push(vec![1]).is_err(), "the byte limit is reached");
         assert_eq!(receiver.next().now_or_never().unwrap().unwrap().len(), 50);
         for n in 1..=3 {
             assert!(queue.push(vec![n]).is_ok());
         }
-        assert_eq!(queue.push(vec![4]), Err(vec![4]), "the items are used up");
+        assert_eq!(queue.push(vec![4]), Err(vec![4]), "the item limit is reached");
         queue.edit_markers(|items| items.push_back(Vec::new()));
         queue.end(None);
         let rest: Vec<_> = receiver.collect().now_or_never().unwrap();
@@ -249,7 +260,7 @@ mod tests {
         assert!(queue.wait_for_capacity().now_or_never().is_some());
         assert!(queue.force_push(vec![0; 20]));
         drop(receiver);
-        assert!(queue.wait_for_capacity().now_or_never().is_some(), "nobody reads it any more");
+        assert!(queue.wait_for_capacity().now_or_never().is_some(), "the receiver was dropped");
     }
 
     #[test]

@@ -31,9 +31,10 @@ pub(crate) async fn race<'a, A, T, E>(
         }
         let is_last = candidates.peek().is_none();
         let next_start = async {
-            match is_last {
-                true => pending().await,
-                false => rt::sleep(stagger).await,
+            if is_last {
+                pending().await
+            } else {
+                rt::sleep(stagger).await
             }
         }
         .fuse();

@@ -451,7 +451,9 @@ fn for_each_matching(
 ) {
     for pattern in patterns {
         if pattern.has_wildcards() {
-            channels.iter_mut().filter(|(name, _)| pattern.matches(name)).for_each(|(_, c)| f(c));
+            for (_, channel) in channels.iter_mut().filter(|(name, _)| pattern.matches(name)) {
+                f(channel);
+            }
         } else if let Some(channel) = channels.get_mut(pattern.as_str()) {
             f(channel);
         }
@@ -627,7 +629,7 @@ mod tests {
         }
         received(&mut sub);
         router.deliver(message("c3", "alpha-49", 3));
-        assert_eq!(received(&mut sub), ["gap c3 1", "c3 3"], "the counts of live servers continue");
+        assert_eq!(received(&mut sub), ["gap c3 1", "c3 3"], "live origins are still tracked");
     }
 
     #[test]
@@ -759,7 +761,7 @@ mod tests {
         router.deliver(with_id(9, 2, ">", 1));
         router.deliver(with_id(11, 2, ">", 2));
         assert_eq!(received(&mut ops), ["ops 2"]);
-        assert!(received(&mut jobs).is_empty(), "another member may have it");
+        assert!(received(&mut jobs).is_empty(), "another member may have received it");
     }
 
     #[test]

@@ -213,9 +213,10 @@ impl Session {
     pub(crate) fn event_stream(&mut self) -> Receiver<Event> {
         self.first_event_stream.take().unwrap_or_else(|| {
             let (listener, receiver) = events::event_queue();
-            match self.ended {
-                true => listener.end(None),
-                false => self.listeners.push(listener),
+            if self.ended {
+                listener.end(None);
+            } else {
+                self.listeners.push(listener);
             }
             receiver
         })
@@ -265,7 +266,7 @@ impl Session {
             // Any byte counts as a heartbeat response, and the hub ignores blank lines.
             Incoming::Event(event::Event::Ping) => effects.lines.push(b'\n'),
             Incoming::Event(event::Event::Unknown(name)) => {
-                log::debug!("ignored an event of another release: {name}");
+                log::debug!("ignoring unknown event: {name}");
             }
         }
     }
@@ -343,7 +344,10 @@ impl Session {
         }
         if let Some(bytes @ 1..) = pending.resend.as_ref().map(Resend::adopted_bytes) {
             effects.released_bytes += bytes;
-            return result.map_or_else(|error| self.report(error), drop);
+            if let Err(error) = result {
+                self.report(error);
+            }
+            return;
         }
         match (&pending.kind, &result) {
             (CommandKind::Other, _) => {}
@@ -368,10 +372,10 @@ impl Session {
 
     fn handle_request(&mut self, request: Request, lines: &mut Vec<u8>) {
         let (request, reason) = match self.services.get(&request.service) {
-            None => (request, "this client no longer offers that service"),
+            None => (request, "the provider no longer offers this service"),
             Some(service) => match service.queue.push(request) {
                 Ok(()) => return,
-                Err(request) => (request, "this client has too many requests waiting already"),
+                Err(request) => (request, "the provider has too many requests queued"),
             },
         };
         lines.extend(line::respond_error(&request.request_id, reason, self.next_id()));
@@ -405,14 +409,15 @@ impl Session {
     /// services. Returns `true` if there is nothing to restore.
     pub(crate) fn restore(&mut self, hello: HelloReply, addr: &str, lines: &mut Vec<u8>) -> bool {
         if let Some(requested) = self.requested_name().filter(|requested| *requested != hello.name) {
-            let message = format!("{requested} is taken on this server; the name is {} now", hello.name);
+            let message = format!("{requested} is taken on this server; renamed to {}", hello.name);
             self.has_explicit_name = false;
             self.emit(Event::Notice(Notice { code: "rename".into(), message, channel: None, service: None }));
         }
         self.cluster_addrs.update(&hello.servers);
         self.addr = addr.to_owned();
         let previous = std::mem::replace(&mut self.hello, hello);
-        (self.previous_server, self.previous_origin) = (previous.server, previous.origin);
+        self.previous_server = previous.server;
+        self.previous_origin = previous.origin;
         let mut id = self.last_id;
         let mut add_restore = |kind| {
             id += 1;
@@ -434,9 +439,12 @@ impl Session {
     /// Notifies all streams that the session has been restored.
     pub(crate) fn on_reconnected(&mut self) {
         self.router.on_restored();
-        let (name, server) = (self.hello.name.clone(), self.hello.server.clone());
-        let (addr, before) = (self.addr.clone(), self.previous_server.clone());
-        self.emit(Event::Reconnected { name, server, addr, previous_server: before });
+        self.emit(Event::Reconnected {
+            name: self.hello.name.clone(),
+            server: self.hello.server.clone(),
+            addr: self.addr.clone(),
+            previous_server: self.previous_server.clone(),
+        });
     }
 
     /// Ends all streams permanently. `error` is set if the hub rejected the client's login.

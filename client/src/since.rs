@@ -100,8 +100,8 @@ impl FromStr for Since {
             return Ok(SystemTime::from(time).into());
         }
         duration::parse(text).map(Since::from).map_err(|_| {
-            let expected = "a message's id, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
-            ProtocolError::bad_argument(format!("{} is not {expected}", quote(text)))
+            let expected = "a message ID, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
+            ProtocolError::bad_argument(format!("invalid starting point {}: expected {expected}", quote(text)))
         })
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct TlsSettings {
 impl fmt::Debug for TlsSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let has_identity = self.identity.is_some();
-        f.debug_struct("Trust")
+        f.debug_struct("TlsSettings")
             .field("fingerprints", &self.fingerprints)
             .field("identity", &has_identity)
             .finish()
@@ -69,9 +69,9 @@ impl TlsSettings {
     pub(crate) fn set_identity(&mut self, certificate: &[u8], key: &[u8]) -> Result<(), Error> {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
         let chain = chain.ok().filter(|chain| !chain.is_empty());
-        let chain = chain.ok_or_else(|| Error::BadArgument("there is no certificate in PEM form".into()))?;
+        let chain = chain.ok_or_else(|| Error::BadArgument("no PEM-encoded certificate found".into()))?;
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| {
-            Error::BadArgument("there is no private key without a password in PEM form".into())
+            Error::BadArgument("no unencrypted PEM-encoded private key found".into())
         })?;
         // Build a throwaway config to check early that the key matches the certificate.
         let builder = ClientConfig::builder_with_provider(globals().provider.clone())
@@ -84,7 +84,7 @@ impl TlsSettings {
 }
 
 fn bad_argument(error: rustls::Error) -> Error {
-    Error::BadArgument(format!("the client certificate cannot be used: {error}"))
+    Error::BadArgument(format!("invalid client certificate: {error}"))
 }
 
 /// Process-wide TLS state.
@@ -217,7 +217,7 @@ pub(crate) async fn connect_socket(
             .map(Stream::Plain)
             .map_err(connect_error);
     };
-    let server = with_server_name(addr).ok_or_else(|| Error::BadArgument(format!("{addr} has no valid host name")))?;
+    let server = with_server_name(addr).ok_or_else(|| Error::BadArgument(format!("invalid host name in {addr}")))?;
     let name = server.1.clone();
     if globals().system_verifier.get().is_none() {
         let verifier = rt::spawn_blocking(load_system_verifier).await;
@@ -249,7 +249,7 @@ pub(crate) async fn connect_socket(
         Err(error) => Err(match (verifier.rejected_fingerprint.get(), stream.plaintext_response()) {
             (Some(fingerprint), _) => Error::UntrustedCertificate { addr: addr.to_owned(), fingerprint: *fingerprint },
             (None, Some(Some(rejection))) => Error::Rejected(rejection),
-            (None, Some(None)) => connect_error(io::Error::other("the server does not answer with TLS")),
+            (None, Some(None)) => connect_error(io::Error::other("the server did not respond with TLS")),
             (None, None) => connect_error(error),
         }),
     }
@@ -419,7 +419,7 @@ impl TlsStream {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 // Replace rustls's message, which is aimed at developers.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                    let message = "the connection was cut without a goodbye";
+                    let message = "connection closed without a clean TLS shutdown";
                     return Poll::Ready(Err(io::Error::new(error.kind(), message)));
                 }
                 read => return Poll::Ready(read),

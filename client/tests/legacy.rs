@@ -135,19 +135,19 @@ fn blob_prints_response_verbatim() {
 #[test]
 fn blob_reports_invalid_responses() {
     let stderr = expect_failure(fixed_response_server([&9_u32.to_le_bytes()[..], b"[3, 5"].concat()), "blob factor 75", 3);
-    assert!(stderr.contains("its answer ends after 5 of 9 bytes"), "{stderr}");
+    assert!(stderr.contains("response truncated after 5 of 9 bytes"), "{stderr}");
     let stderr = expect_failure(fixed_response_server([0xff; 8]), "blob factor 75", 1);
-    assert!(stderr.contains("announces 4294967295 bytes") && stderr.contains("16777216 are the most"), "{stderr}");
+    assert!(stderr.contains("length of 4294967295 bytes") && stderr.contains("limit of 16777216"), "{stderr}");
     let stderr = expect_failure(fixed_response_server("* welcome to alpha\n"), "blob factor 75 --bare", 1);
-    assert!(stderr.contains("no JSON"), "{stderr}");
+    assert!(stderr.contains("not valid JSON"), "{stderr}");
     let stderr = expect_failure(fixed_response_server(""), "blob factor 75", 3);
-    assert!(stderr.contains("without an answer"), "{stderr}");
+    assert!(stderr.contains("without a response"), "{stderr}");
     let closed = port::reserve();
     let stderr = expect_failure(closed, "blob factor 75", 3);
     assert!(stderr.contains(&closed.to_string()), "{stderr}");
     let unresponsive = spawn_server(|mut client| drop(client.read_to_end(&mut Vec::new())));
     let stderr = expect_failure(unresponsive, "blob factor 75 --timeout 200ms", 4);
-    assert!(stderr.contains("has not answered in 200ms"), "{stderr}");
+    assert!(stderr.contains("no response from") && stderr.contains("within 200ms"), "{stderr}");
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn points_prints_two_lines() {
 #[test]
 fn points_rejects_malformed_responses() {
     let stderr = expect_failure(points_server(points()[..80].to_vec()), "points", 3);
-    assert!(stderr.contains("closed the connection after 80 of 81 bytes"), "{stderr}");
+    assert!(stderr.contains("connection closed after 80 of 81 bytes"), "{stderr}");
     let stderr = expect_failure(points_server([points(), vec![b'x']].concat()), "points", 1);
     assert!(stderr.contains("more than the 81 bytes"), "{stderr}");
     let stderr = expect_failure(points_server(b"* welcome".to_vec()), "points", 1);

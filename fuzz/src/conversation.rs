@@ -28,7 +28,8 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
     for chunk_size in [usize::MAX, 7] {
         let turn = &mut TurnContext::new(Now::read());
         let client = hub.open(([127, 0, 0, 1], 9).into(), None, port.format, turn);
-        let (mut protocol, mut buffer) = ((port.default_protocol)(&client, turn), Vec::new());
+        let mut protocol = (port.default_protocol)(&client, turn);
+        let mut buffer = Vec::new();
         for chunk in data.chunks(chunk_size).chain([&[][..]]) {
             if client.outbox.is_open() && !protocol.is_finished() && !protocol.is_blocked() {
                 buffer.extend_from_slice(chunk);
@@ -36,8 +37,8 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
                 protocol = protocol.successor().unwrap_or(protocol);
             }
         }
-        protocol.on_disconnect("the end", turn);
-        hub.close(&client, CloseReason::ByClient("the end"), turn);
+        protocol.on_disconnect("end of input", turn);
+        hub.close(&client, CloseReason::ByClient("end of input"), turn);
     }
     // Break the reference cycle between persistent sessions and the server, so that nothing leaks.
     let channels = hub
@@ -47,8 +48,10 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
         .map(|channel| channel.name.to_string());
     let patterns = hub.channels.matcher.patterns().into_iter().map(|pattern| pattern.to_string());
     for source in channels.chain(patterns).filter_map(|name| hub.channels.subscriber_sets(&name)).flatten() {
-        source.clients(usize::MAX).iter().for_each(|client| {
-            client.subscriptions().iter().for_each(|subscription| hub.channels.unsubscribe_number(client, subscription.number));
-        });
+        for client in source.clients(usize::MAX).iter() {
+            for subscription in client.subscriptions().iter() {
+                hub.channels.unsubscribe_number(client, subscription.number);
+            }
+        }
     }
 }

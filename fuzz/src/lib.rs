@@ -24,7 +24,7 @@ pub fn fuzz_decoder(encoding: Encoding, data: &[u8]) {
     }
     let whole = decode(&[bytes]);
     let chunks: Vec<&[u8]> = bytes.chunks(usize::from(chunk_size).max(1)).collect();
-    assert_eq!(whole, decode(&chunks), "the units depend on how the bytes arrive");
+    assert_eq!(whole, decode(&chunks), "decoding depends on chunk boundaries");
     for unit in whole.iter().flatten() {
         if let Some(Ok(command)) = encoding.parse(unit) {
             read_arguments(&command);
@@ -34,7 +34,9 @@ pub fn fuzz_decoder(encoding: Encoding, data: &[u8]) {
 
 /// Returns the decoded units, followed by `None` if a fatal error ended the stream.
 fn decode(chunks: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
-    let (mut decoder, mut buffer, mut units) = (Decoder::default(), Vec::new(), Vec::new());
+    let mut decoder = Decoder::default();
+    let mut buffer = Vec::new();
+    let mut units = Vec::new();
     for chunk in chunks {
         buffer.extend_from_slice(chunk);
         loop {
@@ -50,7 +52,7 @@ fn decode(chunks: &[&[u8]]) -> Vec<Option<Vec<u8>>> {
                 }
             }
         }
-        assert!(buffer.len() <= 600, "more than a unit is kept");
+        assert!(buffer.len() <= 600, "more than one unit is buffered");
     }
     units
 }

@@ -113,7 +113,7 @@ fn main() {
         }));
     }
     if let Some(path) = json {
-        let text = serde_json::to_string_pretty(&rows).expect("numbers are JSON");
+        let text = serde_json::to_string_pretty(&rows).expect("results serialize to JSON");
         if let Err(error) = std::fs::write(&path, text) {
             eprintln!("cannot write {path}: {error}");
             std::process::exit(1);

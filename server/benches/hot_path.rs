@@ -124,8 +124,9 @@ fn drain(outbox: &Outbox) {
 /// Appends one small block to an outbox and drains it.
 #[divan::bench]
 fn outbox_append(bencher: Bencher) {
-    let (outbox, block, mut congested) =
-        (Outbox::new(1 << 20), EncodedBlock::new(Block::from(vec![b'x'; 160])), false);
+    let outbox = Outbox::new(1 << 20);
+    let block = EncodedBlock::new(Block::from(vec![b'x'; 160]));
+    let mut congested = false;
     bencher.counter(ItemsCount::new(1usize)).bench_local(|| {
         if outbox.push(black_box(&block), 1, &mut congested) == PushResult::Flush {
             drain(&outbox);
@@ -154,16 +155,16 @@ impl Fixture {
     }
 
     fn subscribe(&self, client: &Arc<Client>, pattern: &str) {
-        let pattern = Pattern::parse(pattern).expect("a pattern");
+        let pattern = Pattern::parse(pattern).expect("valid pattern");
         self.channels
             .subscribe(client, Subscription::new(pattern), usize::MAX, self.now)
-            .expect("room for it");
+            .expect("within limits");
     }
 
     /// Publishes `count` messages to a channel and drains the receivers' outboxes.
     fn publish(&self, channel: &str, count: usize) {
         let mut turn = TurnContext::new(self.now);
-        let channel = self.channels.open(channel, self.now).expect("a channel");
+        let channel = self.channels.open(channel, self.now).expect("valid channel name");
         let publisher = Publisher::named("bob", DeliveryScope::Cluster);
         let items = vec![Item::new(Payload::Text(PAYLOAD)); count];
         let published = self.channels.publish(&channel, &publisher, &items, "alpha-3f2a9c", &mut turn);
@@ -179,7 +180,9 @@ impl Fixture {
 fn publish_with_channels(bencher: Bencher, channels: usize) {
     let fixture = Fixture::new();
     let names: Vec<String> = (0..channels).map(|n| format!("ops.c{n}")).collect();
-    names.iter().for_each(|name| fixture.publish(name, 1));
+    for name in &names {
+    fixture.publish(name, 1);
+    }
     let mut index = 0;
     bencher.counter(ItemsCount::new(1usize)).bench_local(|| {
         index = (index + 7919) % channels;
@@ -234,12 +237,12 @@ fn link() -> (Encryptor, Decryptor) {
     };
     let (a, b) = (member(1), member(2));
     let local = |me| HandshakeConfig { keys: &keys, me, is_local: false, tls: None };
-    let unframe = |mut bytes| take_message(&mut bytes).expect("it is short").expect("it is whole");
+    let unframe = |mut bytes| take_message(&mut bytes).expect("within size limit").expect("complete message");
     let (initiator, hello) = Initiator::new(local(&a), b.id).expect("random bytes");
     let mut response = Vec::new();
     let responder = Responder::new(local(&b), &unframe(hello), |_| Ok(()), &mut response);
-    let (session_a, proof) = initiator.finish(&unframe(response)).expect("one secret");
-    let session_b = responder.and_then(|responder| responder.finish(&unframe(proof))).expect("one secret");
+    let (session_a, proof) = initiator.finish(&unframe(response)).expect("same secret");
+    let session_b = responder.and_then(|responder| responder.finish(&unframe(proof))).expect("same secret");
     (session_a.encryptor, session_b.decryptor)
 }
 
@@ -252,7 +255,7 @@ fn seal_and_open_records(bencher: Bencher, size: usize) {
     bencher.counter(BytesCount::new(size)).bench_local(|| {
         opened.clear();
         seal.encrypt(&[black_box(&plaintext[..])], &mut wire);
-        open.decrypt(&mut wire, &mut opened).expect("nobody touched it");
+        open.decrypt(&mut wire, &mut opened).expect("record is intact");
         black_box(opened.len())
     });
 }

@@ -37,7 +37,9 @@ fn echo(mut socket: &TcpStream) -> io::Result<()> {
     let head = "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade";
     socket.write_all(format!("{head}\r\nSec-WebSocket-Accept: {accept}\r\n\r\n").as_bytes())?;
 
-    let (mut decoder, mut unread, mut buffer) = (Decoder::default(), Vec::new(), [0; 8192]);
+    let mut decoder = Decoder::default();
+    let mut unread = Vec::new();
+    let mut buffer = [0; 8192];
     while !decoder.is_closed() {
         match reader.read(&mut buffer)? {
             0 => return Ok(()),

@@ -88,8 +88,8 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     if let Ok(engine) = server.engine() {
         server.channel_sync.refresh(engine).await.context("cannot load the channels")?;
     }
-    let signals = Signals::new(handled_signals()).context("cannot wait for signals")?;
-    guards.pid_file.write_ready_info(&ready_info).context("cannot write beside the pid file")?;
+    let signals = Signals::new(handled_signals()).context("cannot register signal handlers")?;
+    guards.pid_file.write_ready_info(&ready_info).context("cannot write the pid file's metadata")?;
     let ready_file = RemoveOnDrop(config.ready_file.clone());
 
     // The first call opens a socket pair. Do it now, before clients can exhaust the file
@@ -106,14 +106,13 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     rt::spawn(deliver_results(server.clone(), writer.clone()));
     rt::spawn(engine::run_store_callbacks(store.clone(), writer.clone()));
     if has_shared_state {
-        let (on_disk, services) = (store.clone(), server.services.clone());
-        let on_disk = DatabaseArchive {
-            store: on_disk,
-            services,
+        let archive = DatabaseArchive {
+            store: store.clone(),
+            services: server.services.clone(),
             server: hub.channels.history.id(0).server,
             is_failing: Arc::default(),
         };
-        let _ = server.services.archive.set(Arc::new(on_disk));
+        let _ = server.services.archive.set(Arc::new(archive));
         rt::spawn(engine::follow_commits(store.clone(), writer.clone()));
     }
     rt::spawn(enforce_acls(server.clone(), writer.clone()));
@@ -137,7 +136,7 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     ));
     if config.until_stdin_ends {
         watch_stdin(server.clone(), config.drain_deadline)
-            .context("cannot wait for the end of standard input")?;
+            .context("cannot watch standard input")?;
     }
     protocols
         .start(&writer, |name| ready_info.ports.get(name).map(|addr| advertised_addr(&config, *addr)))
@@ -168,7 +167,7 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
                 let (store, hub) = (store.clone(), hub.clone());
                 rt::unblock(move || watch::start(watch, &store, &hub))
                     .await
-                    .context("cannot start a thread")?;
+                    .context("cannot start the database watcher")?;
             }
             announce_ready(
                 &config,
@@ -216,7 +215,7 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     // Final flush, now that the state can no longer change.
     rt::timeout_at(Instant::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
     registry::unregister(&store, server.cluster.id);
-    let closed = rt::unblock(move || store.close()).await.context("not everything could be saved");
+    let closed = rt::unblock(move || store.close()).await.context("cannot save all data");
     drop((ready_file, guards));
     if let Some(failure) = failure {
         if let Err(error) = closed {
@@ -264,14 +263,13 @@ fn announce_ready(
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for {} clients", name.to_uppercase());
     }
     for (name, addr) in &ready_info.legacy {
-        log::info!(protocol = name.as_str(), addr:% = addr; "listening for clients of the {name} system");
+        log::info!(protocol = name.as_str(), addr:% = addr; "listening for legacy {name} clients");
     }
     if (!addr.ip().is_loopback() || config.web.base_url.is_some() && !config.insecure) && !has_accounts {
-        match config.insecure {
-            true => {
-                log::warn!(addr:% = addr; "anyone who reaches this address may use the hub: there is no account")
-            }
-            false => log::warn!("nobody can log in yet; add an admin with: hubbub account add NAME --admin"),
+        if config.insecure {
+            log::warn!(addr:% = addr; "no accounts exist: anyone who can reach this address has full access");
+        } else {
+            log::warn!("no accounts exist yet; add an admin with: hubbub account add NAME --admin");
         }
     }
     Ok(())
@@ -311,9 +309,9 @@ async fn join_cluster(
 
     let driver_config = DriverConfig { me: local_member, cluster: name.clone(), keys, tcp: peer_port.tcp, udp: peer_port.udp };
     let driver = Driver::start(writer, cluster, driver_config, now)
-        .with_context(|| format!("cannot serve other servers on {}", peer_port.addr))?;
+        .with_context(|| format!("cannot accept peers on {}", peer_port.addr))?;
     joining::start(&driver, registry.is_none().then_some(runtime_dir), &config.cluster)
-        .context("cannot look for servers by multicast")?;
+        .context("cannot start multicast discovery")?;
     let expected_peers = match registry {
         Some(registry) => {
             let run_ids = registry.peer_run_ids();
@@ -368,7 +366,7 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
             return;
         }
         if rt::timeout_at(deadline, closed).await.is_none() {
-            log::warn!(left = sockets.count(); "the deadline is over before all clients were gone");
+            log::warn!(left = sockets.count(); "drain deadline exceeded with connections still open");
             return;
         }
     }
@@ -437,11 +435,11 @@ async fn watch_signals(
             continue;
         }
         if std::mem::replace(&mut is_stopping, true) {
-            log::warn!(signal:? = signal; "told twice to stop: ending at once");
+            log::warn!(signal:? = signal; "second stop signal received; exiting immediately");
             crate::logging::finish();
             std::process::exit(1);
         }
-        log::info!(signal:? = signal; "told to stop");
+        log::info!(signal:? = signal; "stop signal received");
         server.request_drain(timeout);
     }
 }
@@ -451,7 +449,7 @@ fn watch_stdin(server: Arc<Server>, timeout: Duration) -> io::Result<()> {
     let watcher = thread::Builder::new().name("stdin".into());
     let watch = move || {
         let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
-        log::info!("standard input has ended");
+        log::info!("standard input closed");
         server.request_drain(timeout);
     };
     watcher.spawn(watch).map(drop)

@@ -58,15 +58,16 @@ impl TlsFiles {
 
     /// Returns the current version of the files, from their metadata alone.
     pub fn version(&self) -> FileVersions {
-        let look = |path: &PathBuf| fs::metadata(path).ok();
-        let version = self.paths().map(look);
-        version.map(|it| it.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))).collect()
+        self.paths()
+            .map(|path| fs::metadata(path).ok())
+            .map(|meta| meta.map(|meta| (meta.ino(), meta.len(), meta.ctime(), meta.ctime_nsec())))
+            .collect()
     }
 
     /// Reads and validates the files, and builds the rustls configuration.
     pub fn load(&self) -> anyhow::Result<LoadedTls> {
         let chain = read_certificates(&self.certificate)?;
-        let leaf = chain.first().context("a chain has a first certificate")?;
+        let leaf = chain.first().context("the certificate chain is empty")?;
         let fingerprint = Fingerprint::from_der(leaf);
         let warning = validity_problem(leaf).map(|problem| format!("{}: {problem}", self.certificate.display()));
         let mut provider = default_provider();
@@ -84,7 +85,7 @@ impl TlsFiles {
                 for certificate in read_certificates(path)? {
                     roots
                         .add(certificate)
-                        .with_context(|| format!("{}: not an authority's certificate", path.display()))?;
+                        .with_context(|| format!("{}: not a CA certificate", path.display()))?;
                 }
                 let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
                 builder.with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
@@ -93,7 +94,7 @@ impl TlsFiles {
         let mut config =
             builder.with_single_cert(chain, read_private_key(&self.key)?).map_err(|error| match error {
                 rustls::Error::InconsistentKeys(_) => anyhow::anyhow!(
-                    "the private key in {} does not belong to the certificate in {}",
+                    "the private key in {} does not match the certificate in {}",
                     self.key.display(),
                     self.certificate.display()
                 ),
@@ -222,7 +223,7 @@ fn read_certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>
     let chain = chain.with_context(|| format!("{} is not a valid PEM file", path.display()))?;
     if chain.is_empty() {
         bail!(
-            "{} has no certificate: it must be a PEM file, with -----BEGIN CERTIFICATE-----",
+            "{} contains no certificate: expected a PEM file with -----BEGIN CERTIFICATE-----",
             path.display()
         );
     }
@@ -235,11 +236,11 @@ fn read_private_key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
         let path = path.display();
         if memchr::memmem::find(&bytes, b"ENCRYPTED").is_some() {
             anyhow::anyhow!(
-                "the private key in {path} has a password; remove it with `openssl pkey -in {path}`"
+                "the private key in {path} is encrypted; decrypt it with `openssl pkey -in {path}`"
             )
         } else {
             anyhow::anyhow!(
-                "{path} has no private key in PEM form, such as -----BEGIN PRIVATE KEY----- ({error})"
+                "{path} contains no private key: expected a PEM file with -----BEGIN PRIVATE KEY----- ({error})"
             )
         }
     })
@@ -255,7 +256,7 @@ fn validity_problem(certificate: &CertificateDer<'_>) -> Option<String> {
     if until < now {
         Some(format!("the certificate expired at {}", humantime::format_rfc3339_seconds(until)))
     } else if now < from {
-        Some(format!("the certificate is valid only from {}", humantime::format_rfc3339_seconds(from)))
+        Some(format!("the certificate is not valid until {}", humantime::format_rfc3339_seconds(from)))
     } else {
         None
     }
@@ -272,7 +273,7 @@ mod tests {
     }
 
     fn load_error(files: &TlsFiles) -> String {
-        format!("{:#}", files.load().err().expect("it is wrong"))
+        format!("{:#}", files.load().err().expect("loading should fail"))
     }
 
     #[test]
@@ -316,9 +317,9 @@ mod tests {
         let (mut files, other) = (generate(one.path()), generate(two.path()));
         let certificate = files.certificate.clone();
         files.key = other.key;
-        assert!(load_error(&files).contains("does not belong to the certificate in"), "{}", load_error(&files));
+        assert!(load_error(&files).contains("does not match the certificate in"), "{}", load_error(&files));
         files.key = certificate.clone();
-        assert!(load_error(&files).contains("tls-cert.pem has no private key"), "{}", load_error(&files));
+        assert!(load_error(&files).contains("tls-cert.pem contains no private key"), "{}", load_error(&files));
         let encrypted = one.path().join("wrong.pem");
         fs::write(
             &encrypted,
@@ -326,9 +327,9 @@ mod tests {
         )
         .unwrap();
         files.key = encrypted.clone();
-        assert!(load_error(&files).contains("has a password"), "{}", load_error(&files));
+        assert!(load_error(&files).contains("is encrypted"), "{}", load_error(&files));
         files.certificate = encrypted.clone();
-        assert!(load_error(&files).contains("wrong.pem has no certificate"), "{}", load_error(&files));
+        assert!(load_error(&files).contains("wrong.pem contains no certificate"), "{}", load_error(&files));
         files.certificate = one.path().join("absent.pem");
         assert!(
             load_error(&files).contains("cannot read") && load_error(&files).contains("absent.pem"),
@@ -336,6 +337,6 @@ mod tests {
             load_error(&files)
         );
         files = TlsFiles { certificate, key: one.path().join(SELF_SIGNED_KEY_FILE), client_ca: Some(encrypted) };
-        assert!(load_error(&files).contains("wrong.pem has no certificate"), "{}", load_error(&files));
+        assert!(load_error(&files).contains("wrong.pem contains no certificate"), "{}", load_error(&files));
     }
 }

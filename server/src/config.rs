@@ -284,9 +284,7 @@ impl Resolver {
             self.reject(
                 "listen",
                 format!(
-                    "{} can be reached from other machines, so clients must encrypt and log in. Start it with \
-                     `hubbubd --listen {0} --tls self-signed,required`, and add yourself with `hubbub account add NAME \
-                     --admin`. Or add --insecure if you trust the whole network",
+                    "{} is reachable from other machines, which requires TLS and authentication. Run `hubbubd --listen {0} --tls self-signed,required` and create an account with `hubbub account add NAME --admin`, or add --insecure if the whole network is trusted",
                     listen.value
                 ),
             );
@@ -371,14 +369,12 @@ impl Resolver {
 
         if max_clients > capacity {
             self.raw.warnings.push(format!(
-                "max-clients is {max_clients}, but the limit on open files leaves room for {capacity}: \
-                 raise it (`ulimit -Hn`, or LimitNOFILE= in systemd)"
+                "max-clients is {max_clients}, but the open file limit allows only {capacity}; raise it with `ulimit -Hn` or LimitNOFILE= in systemd"
             ));
         }
         if max_queue < max_frame.max(max_line) {
             self.raw.warnings.push(format!(
-                "max-queue ({}) is less than the longest message that max-frame ({}) and max-line ({}) \
-                 allow: messages above half of max-queue are refused",
+                "max-queue ({}) is smaller than the largest message allowed by max-frame ({}) and max-line ({}); messages larger than half of max-queue are rejected",
                 format_bytes(&max_queue),
                 format_bytes(&max_frame),
                 format_bytes(&max_line)

@@ -42,7 +42,7 @@ pub fn resolve(data_dir: &Path) -> io::Result<PathBuf> {
     let mut directory = data_dir.to_owned();
     while let Some(Location::Shared(next)) = Marker::new(&directory).location()? {
         if visited.contains(&next) {
-            return Err(io::Error::other(format!("the marker in {} leads back to itself", next.display())));
+            return Err(io::Error::other(format!("the marker in {} is part of a reference cycle", next.display())));
         }
         visited.push(std::mem::replace(&mut directory, next));
     }
@@ -57,7 +57,7 @@ pub fn lock(data_dir: &Path) -> anyhow::Result<File> {
     let directory = File::open(data_dir).with_context(context)?;
     if let Err(fs::TryLockError::WouldBlock) = directory.try_lock() {
         bail!(
-            "another server uses the data directory {}: give this one another --data-dir",
+            "the data directory {} is in use by another server; choose a different --data-dir",
             data_dir.display()
         );
     }

@@ -57,7 +57,7 @@ pub fn ensure_private_dir(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     let message =
-        format!("{} is not private to this user; choose another folder with --data-dir", path.display());
+        format!("{} is not private to this user; choose another directory with --data-dir", path.display());
     Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
 }
 

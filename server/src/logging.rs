@@ -110,7 +110,7 @@ fn log_panic(panic: &PanicHookInfo<'_>) {
     let payload = panic.payload();
     let text =
         payload.downcast_ref::<&str>().copied().or_else(|| payload.downcast_ref::<String>().map(|s| &**s));
-    let message = text.unwrap_or("a value that is not text");
+    let message = text.unwrap_or("non-string payload");
     let thread = thread::current().name().unwrap_or("unnamed").to_owned();
     if log::log_enabled!(log::Level::Error) {
         log::error!(place = location, thread = thread; "panic: {message}");
@@ -154,7 +154,7 @@ fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option
     source.skip_until(b'\n')?;
     raw.truncate(200);
     let start = String::from_utf8_lossy(raw).into_owned();
-    let message = format!("an event of over {MAX_LINE_BYTES} bytes was cut");
+    let message = format!("truncated an event larger than {MAX_LINE_BYTES} bytes");
     Ok(Some(Event::new(now_ms(), Level::Warn, message, vec![("start".into(), start.into())])))
 }
 
@@ -173,7 +173,7 @@ fn write_lines(queue: &Receiver<String>, mut output: impl Write, dropped: &Atomi
 
         let lost = dropped.swap(0, Ordering::Relaxed);
         if lost > 0 {
-            let message = "dropped log lines because nobody read standard output";
+            let message = "dropped log lines because standard output was not being read";
             let fields = vec![("dropped".into(), lost.into())];
             let line = Event::new(now_ms(), Level::Warn, message.into(), fields).render(style);
             write_or_count(&mut output, &line, lost, dropped, &mut torn);
@@ -288,7 +288,7 @@ mod tests {
         let mut raw = Vec::new();
         let mut next = || read_event(&mut source, &mut raw).unwrap().map(|event| event.render(TEXT));
         let truncated = next().unwrap();
-        assert!(truncated.contains("WARN  an event of over 16384 bytes was cut") && truncated.len() < 500, "{truncated}");
+        assert!(truncated.contains("WARN  truncated an event larger than 16384 bytes") && truncated.len() < 500, "{truncated}");
         assert!(next().unwrap().ends_with("next\n"));
         assert_eq!(next(), None);
     }

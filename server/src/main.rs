@@ -79,9 +79,9 @@ fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
     // async-std reads this on first use. It must be set before any thread starts, because `set_var`
     // is not thread-safe.
     std::env::set_var("ASYNC_STD_THREAD_COUNT", config.threads.to_string());
-    let sockets = systemd::take_listeners().context("cannot use the sockets of systemd")?;
+    let sockets = systemd::take_listeners().context("cannot use the sockets passed by systemd")?;
     preallocate_fd_table(config.limits.max_clients);
-    logging::start(config.log_level, config.log_format).context("cannot start the log")?;
+    logging::start(config.log_level, config.log_format).context("cannot initialize logging")?;
     for warning in &warnings {
         log::warn!("{warning}");
     }
@@ -177,7 +177,7 @@ fn man(options: &ArgMatches) -> anyhow::Result<u8> {
     command.build();
     if let Some(name) = options.get_one::<String>("command") {
         let subcommand = command.find_subcommand(name).cloned();
-        command = subcommand.with_context(|| format!("there is no command {name}"))?;
+        command = subcommand.with_context(|| format!("unknown command {name}"))?;
     }
     let mut page = Vec::new();
     clap_mangen::Man::new(command).source(concat!("hubbub ", env!("CARGO_PKG_VERSION"))).render(&mut page)?;

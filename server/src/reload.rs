@@ -37,14 +37,16 @@ impl Reloader {
             Ok(loaded) => {
                 log::set_max_level(loaded.config.log_level);
                 let pending = self.options_needing_restart(&loaded.settings);
-                log::info!("the configuration was read again");
+                log::info!("configuration reloaded");
                 if !pending.is_empty() {
-                    log::warn!("changes of these options need a restart: {}", pending.join(", "));
+                    log::warn!("restart required to apply these options: {}", pending.join(", "));
                 }
             }
             Err(errors) => {
-                errors.0.iter().for_each(|line| log::error!("{line}"));
-                log::error!("the old configuration stays in use");
+                for error in &errors.0 {
+                    log::error!("{error}");
+                }
+                log::error!("reload failed; keeping the previous configuration");
             }
         }
         systemd::notify(&[NotifyState::Ready]);

@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Parses a retention such as `30d`, `forever` or `30d/1GiB`.
 pub fn parse(text: &str) -> Result<Retention, String> {
     let invalid =
-        || format!("{}: a time such as 30d or forever, perhaps with a limit, such as 30d/1GiB", quote(text));
+        || format!("{}: expected a duration such as 30d or forever, with an optional size limit as in 30d/1GiB", quote(text));
     let (time, bytes) = text.split_once('/').map_or((text, None), |(time, bytes)| (time, Some(bytes)));
     let seconds = match time {
         "forever" => None,
@@ -29,7 +29,7 @@ pub fn parse_rules(text: &str) -> Result<Vec<(Pattern, Retention)>, String> {
         // Split at the last `=`, because channel names may contain one.
         let (pattern, time) = rule
             .rsplit_once('=')
-            .ok_or_else(|| format!("{}: a rule is CHANNEL=TIME, such as alerts.>=30d", quote(rule)))?;
+            .ok_or_else(|| format!("{}: expected CHANNEL=TIME, such as alerts.>=30d", quote(rule)))?;
         Ok((Pattern::parse(pattern).map_err(|error| error.message)?, parse(time)?))
     };
     text.split(',').map(str::trim).filter(|part| !part.is_empty() && *part != "none").map(parse_rule).collect()

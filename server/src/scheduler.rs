@@ -105,6 +105,6 @@ fn log_failure(schedule: &Schedule, error: &ProtocolError) {
     let will_retry = matches!(error.code, Code::TooMany | Code::Storage);
     log::warn!(
         channel = schedule.channel(), from = schedule.value.from.as_str(), again = will_retry;
-        "cannot publish what was scheduled: {error}"
+        "cannot publish scheduled message: {error}"
     );
 }

@@ -64,9 +64,8 @@ pub struct Guards {
 /// Acquires the server's name, directories, database and listeners. `sockets` are those passed by
 /// systemd.
 pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Result<BoundServer> {
-    let runtime_dir = RuntimeDir::open(&config.cluster.run_dir)
-        .with_context(|| format!("cannot use the run folder {}", config.cluster.run_dir.display()))?;
-    let context = || format!("cannot use the run folder {}", config.cluster.run_dir.display());
+    let context = || format!("cannot use the runtime directory {}", config.cluster.run_dir.display());
+    let runtime_dir = RuntimeDir::open(&config.cluster.run_dir).with_context(context)?;
     // Serializes concurrent startups until this server has registered its name and ports.
     let guard = runtime_dir.lock().with_context(context)?;
     runtime_dir.remove_stale(&guard).with_context(context)?;
@@ -90,7 +89,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     };
     let (mut listener, busy_ports) = bind_choice(&config.listen, listen)
         .with_context(|| format!("cannot listen on {}", config.listen.value))?;
-    let client_addr = listener.local_addr().context("the listening socket has no address")?;
+    let client_addr = listener.local_addr().context("cannot get the listener's address")?;
     log_fallback_port("clients", client_addr, &busy_ports, &running);
     let certificate = match &config.tls {
         None => None,
@@ -103,7 +102,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         extra.tls.clone_from(&listener.tls);
         ports
             .entry(protocol.to_owned())
-            .or_insert(extra.local_addr().context("a listening socket has no address")?);
+            .or_insert(extra.local_addr().context("cannot get the listener's address")?);
         extra_listeners.push((protocol, extra));
     }
     let (peer_port, busy_ports) = bind_choice(&config.peer_listen, PeerPort::bind)
@@ -112,14 +111,14 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     let mut legacy_addrs = BTreeMap::new();
     for (protocol, addr) in &config.legacy {
         let listener = listen(*addr).map_err(|error| legacy_bind_error(protocol, *addr, error, &running))?;
-        let addr = listener.local_addr().context("a listening socket has no address")?;
+        let addr = listener.local_addr().context("cannot get the listener's address")?;
         legacy_addrs.insert(protocol.name.to_owned(), addr);
         extra_listeners.push((protocol.name, listener));
     }
 
     if let Some(socket) = inherited.into_inner().first() {
-        let addr = socket.local_addr().context("a socket of systemd has no address")?;
-        bail!("systemd listens on {addr} for this server, but no option has that address, such as --listen {addr}");
+        let addr = socket.local_addr().context("cannot get the address of a socket passed by systemd")?;
+        bail!("systemd passed a socket for {addr}, but no option uses that address; add one, such as --listen {addr}");
     }
 
     // Create the token last, so that a failed start cannot replace the token of a server that uses
@@ -177,7 +176,7 @@ fn enable_tls(
     let files = match &tls.files {
         Some(files) => files.clone(),
         None => {
-            let addr = listener.local_addr().context("the listening socket has no address")?;
+            let addr = listener.local_addr().context("cannot get the listener's address")?;
             let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
             let addrs = [
                 advertised(addr, Some(ROUTE_PROBE_ADDR)).ip(),
@@ -186,13 +185,13 @@ fn enable_tls(
             ];
             let names = ["localhost".to_owned(), host].into_iter().chain(addrs.map(|ip| ip.to_string()));
             let generated = certificates::self_signed(data_dir, name, names.collect(), public_host)
-                .context("cannot make a TLS certificate")?;
+                .context("cannot generate a TLS certificate")?;
             TlsFiles { client_ca: tls.client_ca.clone(), ..generated }
         }
     };
     let certificate = absolute_utf8(&files.certificate)?;
     listener.tls = Some(Arc::new(
-        net::tls::TlsAcceptor::open(files, tls.is_required, tls.is_nats_first).context("cannot serve TLS")?,
+        net::tls::TlsAcceptor::open(files, tls.is_required, tls.is_nats_first).context("cannot enable TLS")?,
     ));
     Ok(certificate)
 }
@@ -206,8 +205,7 @@ fn choose_name(preferred: &MaybeDefault<String>, cluster: &str, running: &[RunFi
     if !preferred.is_default {
         if let Some(other) = conflicts.iter().find(|server| server.cluster.eq_ignore_ascii_case(cluster)) {
             bail!(
-                "the name {} is taken in the cluster {}: by pid {} at {}; give this server another --name, or \
-                 stop the other one with `hubbubd shutdown --name {}`",
+                "the name {} is already in use in cluster {} by pid {} at {}; choose a different --name, or stop that server with `hubbubd shutdown --name {}`",
                 preferred.value,
                 other.cluster,
                 other.ready.pid,
@@ -221,10 +219,10 @@ fn choose_name(preferred: &MaybeDefault<String>, cluster: &str, running: &[RunFi
     let name = (2_usize..)
         .map(|number| with_number(&preferred.value, number))
         .find(|name| Vec::is_empty(&servers_named(name)))
-        .expect("numbers never run out");
+        .expect("the range is unbounded");
     log::info!(
         name = name.as_str(), taken = preferred.value.as_str(), by = other.ready.pid;
-        "the host's name is taken by another server: added a number"
+        "default name is in use by another server; appended a number"
     );
     Ok(name)
 }
@@ -252,19 +250,19 @@ fn choose_data_dir(config: &Config, name: &str, running: &[RunFile]) -> anyhow::
 
 /// Logs that the server listens on `addr` because its default port was in use.
 fn log_fallback_port(purpose: &str, addr: SocketAddr, busy_ports: &[u16], running: &[RunFile]) {
-    let Some(usual) = busy_ports.first() else { return };
+    let Some(&default_port) = busy_ports.first() else { return };
     let uses_port = |server: &&RunFile| {
         let peer_port = server.ready.peer_addr.map(|addr| addr.port());
-        server.ready.client_addr.port() == *usual || peer_port == Some(*usual)
+        server.ready.client_addr.port() == default_port || peer_port == Some(default_port)
     };
     match running.iter().find(uses_port) {
         Some(server) => log::info!(
-            addr:% = addr, usual, by = server.ready.name.as_str(), pid = server.ready.pid;
-            "the usual port for {purpose} is taken by another server: this one uses port {}", addr.port()
+            addr:% = addr, usual = default_port, by = server.ready.name.as_str(), pid = server.ready.pid;
+            "default port for {purpose} is in use by another server; using port {}", addr.port()
         ),
         None => log::info!(
-            addr:% = addr, usual;
-            "the usual port for {purpose} is taken by another program: this server uses port {}", addr.port()
+            addr:% = addr, usual = default_port;
+            "default port for {purpose} is in use by another program; using port {}", addr.port()
         ),
     }
 }
@@ -273,7 +271,7 @@ fn log_fallback_port(purpose: &str, addr: SocketAddr, busy_ports: &[u16], runnin
 /// port. There is no fallback port, because legacy clients expect a fixed one.
 fn legacy_bind_error(protocol: &LegacyProtocol, addr: SocketAddr, error: io::Error, running: &[RunFile]) -> anyhow::Error {
     let name = protocol.name;
-    let context = format!("cannot listen for clients of the {name} system at {addr}");
+    let context = format!("cannot listen for legacy {name} clients on {addr}");
     if error.kind() != io::ErrorKind::AddrInUse {
         return anyhow::Error::new(error).context(context);
     }
@@ -283,7 +281,7 @@ fn legacy_bind_error(protocol: &LegacyProtocol, addr: SocketAddr, error: io::Err
         None => port_holder(addr).unwrap_or_else(|| "another program".to_owned()),
     };
     anyhow::anyhow!(
-        "{context}: {holder} uses that port; stop it, or choose another port with --legacy {name}=127.0.0.1:PORT"
+        "{context}: the port is in use by {holder}; stop it, or choose another port with --legacy {name}=127.0.0.1:PORT"
     )
 }
 
@@ -296,7 +294,7 @@ fn take_inherited(sockets: &mut Vec<TcpListener>, addr: SocketAddr) -> Option<Tc
 /// Returns an absolute path for publishing as JSON. Invalid UTF-8 is replaced, so other processes
 /// cannot use such a path.
 fn absolute_utf8(path: &Path) -> anyhow::Result<PathBuf> {
-    let absolute = std::path::absolute(path).with_context(|| format!("cannot find {}", path.display()))?;
+    let absolute = std::path::absolute(path).with_context(|| format!("cannot resolve {}", path.display()))?;
     Ok(absolute.to_string_lossy().into_owned().into())
 }
 
@@ -338,7 +336,7 @@ mod tests {
         assert_eq!(choose("box", true, &[("Box", "hubbub")]), Ok("box-2".into()));
         let existing = [("box", "hubbub"), ("box-2", "hubbub"), ("box-4", "hubbub")];
         assert_eq!(choose("box", true, &existing), Ok("box-3".into()));
-        assert_eq!(choose("box", true, &[("box", "blue")]), Ok("box-2".into()), "one of another cluster");
+        assert_eq!(choose("box", true, &[("box", "blue")]), Ok("box-2".into()), "default names are unique across clusters");
         let long = "n".repeat(32);
         assert_eq!(choose(&long, true, &[(&long, "hubbub")]), Ok(format!("{}-2", "n".repeat(30))));
     }

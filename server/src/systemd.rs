@@ -24,7 +24,7 @@ pub fn take_listeners() -> io::Result<Vec<TcpListener>> {
 /// Sends a notification to systemd, if it started this process.
 pub fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        log::warn!(error:% = error; "cannot reach systemd");
+        log::warn!(error:% = error; "cannot notify systemd");
     }
 }
 

@@ -10,19 +10,19 @@ use std::path::Path;
 /// `expected`, or rewrites it if `UPDATE_DOCS` is set.
 fn check_section(document: &str, name: &str, expected: &str) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(document);
-    let text = std::fs::read_to_string(&path).expect("the document is there");
+    let text = std::fs::read_to_string(&path).expect("the document exists");
     let (start, end) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
-    let (before, rest) = text.split_once(&start).expect("the part's start is marked");
-    let (actual, after) = rest.split_once(&end).expect("the part's end is marked");
+    let (before, rest) = text.split_once(&start).expect("the section has a start marker");
+    let (actual, after) = rest.split_once(&end).expect("the section has an end marker");
     if actual == expected {
         return;
     }
     assert!(
         std::env::var_os("UPDATE_DOCS").is_some(),
-        "the table `{name}` of {document} is out of date: renew it with\n  \
+        "the table `{name}` in {document} is out of date; regenerate it with\n  \
          UPDATE_DOCS=1 cargo test -p hubbub-server --test documents"
     );
-    std::fs::write(&path, format!("{before}{start}{expected}{end}{after}")).expect("the document is written");
+    std::fs::write(&path, format!("{before}{start}{expected}{end}{after}")).expect("the document is writable");
 }
 
 /// Escapes `|` for use in a Markdown table cell.
@@ -32,7 +32,7 @@ fn escape_cell(text: &str) -> String {
 
 #[test]
 fn options_table_is_up_to_date() {
-    let mut table = "| option | default | meaning |\n|---|---|---|\n".to_owned();
+    let mut table = "| Option | Default | Description |\n|---|---|---|\n".to_owned();
     for option in OPTIONS {
         let (value, default, about) = (escape_cell(option.value), escape_cell(option.default), escape_cell(option.about));
         table += &format!("| `--{} {value}` | {default} | {about} |\n", option.name);
@@ -42,7 +42,7 @@ fn options_table_is_up_to_date() {
 
 #[test]
 fn commands_table_is_up_to_date() {
-    let mut table = "| text | also | JSON arguments | does |\n|---|---|---|---|\n".to_owned();
+    let mut table = "| Text syntax | Aliases | JSON arguments | Description |\n|---|---|---|---|\n".to_owned();
     for spec in COMMANDS {
         let aliases: Vec<_> = spec.aliases.iter().map(|alias| format!("`{alias}`")).collect();
         let json_args = spec.args.iter().filter(|_| spec.encodings != Encodings::TextOnly);

@@ -24,7 +24,7 @@ fn lossy() -> Conditions {
 
 fn converged_cluster(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
     let mut cluster = SimCluster::start(seed, servers, conditions);
-    cluster.run_until(secs(10), SimCluster::is_converged).expect("they find each other");
+    cluster.run_until(secs(10), SimCluster::is_converged).expect("the cluster converges");
     cluster.run_for(secs(3));
     cluster.clear_events();
     cluster
@@ -58,8 +58,8 @@ fn killed_server_is_detected_within_ten_seconds() {
         let mut cluster = converged_cluster(seed, 5, lossy());
         cluster.run_for(Duration::from_millis(seed * 37));
         cluster.kill((seed % 5) as usize);
-        times.push(cluster.run_until(secs(60), SimCluster::is_converged).expect("it is noticed"));
-        assert_eq!(cluster.down_event_count(), 4, "and nobody else is declared down");
+        times.push(cluster.run_until(secs(60), SimCluster::is_converged).expect("the failure is detected"));
+        assert_eq!(cluster.down_event_count(), 4, "only the killed server is declared down");
     }
     times.sort();
     assert!(times[98] <= secs(10), "p99 is {:?}, the median {:?}", times[98], times[50]);
@@ -101,9 +101,9 @@ fn isolated_server_rejoins_after_one_hour() {
     cluster.network.partition(&[addr(1)], &[addr(0), addr(2)]);
     cluster.run_for(secs(3700));
     assert_eq!(cluster.membership(1).live_count(), 0);
-    assert_eq!(cluster.membership(1).members().count(), 0, "lost members are forgotten after an hour");
+    assert_eq!(cluster.membership(1).members().count(), 0, "dead members expire after an hour");
     cluster.network.heal();
-    assert!(cluster.run_until(secs(15), SimCluster::is_converged).is_some(), "it still asks its seeds");
+    assert!(cluster.run_until(secs(15), SimCluster::is_converged).is_some(), "the server keeps contacting its seeds");
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn one_way_partition_causes_no_false_positives() {
     let mut cluster = converged_cluster(8, 5, Conditions::default());
     cluster.network.cut(addr(1), addr(3));
     cluster.run_for(secs(300));
-    assert_eq!(cluster.down_event_count(), 0, "others probe it indirectly");
+    assert_eq!(cluster.down_event_count(), 0, "indirect probes reach the server");
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn graceful_leave_is_not_reported_as_failure() {
         cluster.with_membership(3, |m, now| m.leave(now));
         cluster.run_for(secs(3));
         for other in (0..8).filter(|s| *s != 3) {
-            assert_eq!(cluster.state_of(other, 3), Some(State::Left), "seed {seed}, as {other} sees it");
+            assert_eq!(cluster.state_of(other, 3), Some(State::Left), "seed {seed}, server {other}");
             let left = |e: &&(Duration, Event)| matches!(&e.1, Event::Down { left: true, .. });
             assert_eq!(cluster.servers[other].events.iter().filter(left).count(), 1);
         }
@@ -131,7 +131,7 @@ fn graceful_leave_is_not_reported_as_failure() {
         cluster.with_membership(3, |m, now| m.mark_dead(now, other));
         cluster.with_membership(3, |m, now| m.announce(now, addr(0)));
         cluster.run_for(secs(10));
-        assert_eq!(cluster.membership(3).traffic().packets_out, traffic.packets_out, "it is silent");
+        assert_eq!(cluster.membership(3).traffic().packets_out, traffic.packets_out, "a server sends nothing after leaving");
         assert_eq!(cluster.membership(3).deadline(), None);
     }
 }
@@ -156,13 +156,13 @@ fn latest_load_propagates_to_all_servers() {
     cluster.run_for(secs(3));
     for other in [0, 2, 3, 4] {
         let load = cluster.membership(other).members().find(|m| m.member.peer_addr == addr(1)).unwrap().load;
-        assert_eq!(load.clients, 30, "as {other} knows it");
+        assert_eq!(load.clients, 30, "server {other}");
     }
     cluster.kill(4);
     cluster.start_server(4, &[0]);
     cluster.run_for(secs(3));
     let load = cluster.membership(4).members().find(|m| m.member.peer_addr == addr(1)).unwrap().load;
-    assert_eq!(load.clients, 30, "a new server learns it too");
+    assert_eq!(load.clients, 30, "a new server also receives the load");
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn restart_on_same_address_emits_down_then_up() {
     cluster.run_for(secs(3));
     for other in [0, 1, 3, 4] {
         let events: Vec<_> = cluster.servers[other].events.iter().map(|(_, event)| event.clone()).collect();
-        assert_eq!(events.len(), 2, "as {other} sees it: {events:?}");
+        assert_eq!(events.len(), 2, "server {other}: {events:?}");
         assert!(matches!(&events[0], Event::Down { member, left: false } if member.id == old));
         assert!(matches!(&events[1], Event::Up(member) if member.id == new));
     }
@@ -189,7 +189,7 @@ fn resumed_server_rejoins_without_declaring_peers_down() {
         let id = cluster.id(1);
         cluster.suspend(1);
         cluster.run_for(secs(30));
-        assert!(cluster.is_converged(), "the others declared it down");
+        assert!(cluster.is_converged(), "the peers declare the suspended server down");
         cluster.clear_events();
         cluster.resume(1, timeout_first);
         assert!(cluster.run_until(secs(10), SimCluster::is_converged).is_some());
@@ -212,7 +212,7 @@ fn suspicion_is_refuted() {
     assert_eq!(cluster.state_of(0, 1), Some(State::Alive));
     cluster.run_for(secs(10));
     assert_eq!(cluster.down_event_count(), 0);
-    assert_eq!(cluster.membership(1).me().generation, 0, "nobody tells it that it was declared down");
+    assert_eq!(cluster.membership(1).me().generation, 0, "the server was never declared down");
 }
 
 #[test]
@@ -222,7 +222,7 @@ fn mark_dead_takes_effect_immediately() {
     cluster.kill(1);
     cluster.with_membership(0, |m, now| m.mark_dead(now, id));
     assert_eq!(cluster.state_of(0, 1), Some(State::Down));
-    assert!(cluster.run_until(secs(1), SimCluster::is_converged).is_some(), "the others hear of it");
+    assert!(cluster.run_until(secs(1), SimCluster::is_converged).is_some(), "the state propagates to all peers");
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn only_loopback_peers_are_accepted_without_secret() {
 fn next_packet(membership: &mut Membership) -> Vec<u8> {
     match membership.poll() {
         Some(hubbub_server::cluster::membership::Effect::Send { packet, .. }) => packet,
-        other => panic!("it sends nothing but {other:?}"),
+        other => panic!("expected a packet, got {other:?}"),
     }
 }
 
@@ -300,7 +300,7 @@ fn members_beyond_limit_are_rejected() {
     let mut cluster = SimCluster::start(26, 3, Conditions::default());
     cluster.kill(2);
     cluster.network.drop_in_flight();
-    assert!(cluster.run_until(secs(5), SimCluster::is_converged).is_some(), "a lost question is asked again");
+    assert!(cluster.run_until(secs(5), SimCluster::is_converged).is_some(), "lost join requests are retried");
     let me = cluster.membership(1).me().clone();
     let others = (100..100 + MAX_MEMBERS).map(|n| {
         let id = uuid::Uuid::from_u128(n as u128);
@@ -311,8 +311,8 @@ fn members_beyond_limit_are_rejected() {
     cluster.start_server(2, &[0]);
     cluster.run_for(Duration::from_millis(500));
     assert!(cluster.membership(0).traffic().packets_rejected > rejected_before);
-    assert_eq!(cluster.state_of(0, 2), None, "there is no room");
-    assert!(cluster.state_of(0, 1).is_some(), "known members are still heard");
+    assert_eq!(cluster.state_of(0, 2), None, "the member table is full");
+    assert!(cluster.state_of(0, 1).is_some(), "existing members are unaffected");
 }
 
 #[test]
@@ -360,7 +360,10 @@ proptest! {
         if random {
             data = bytes;
         } else {
-            changes.iter().for_each(|(at, byte)| { let at = at.index(data.len()); data[at] = *byte; });
+            for (index, byte) in &changes {
+                let index = index.index(data.len());
+                data[index] = *byte;
+            }
             data.truncate(1 + cut.index(data.len()));
         }
         head.sequence += 1000;

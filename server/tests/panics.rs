@@ -125,7 +125,7 @@ fn handler_panic_closes_only_its_own_connection() {
 
         let deadline = Instant::now() + TIMEOUT;
         while writer.sockets.count() > 1 {
-            assert!(Instant::now() < deadline, "{fault}: the slot leaked");
+            assert!(Instant::now() < deadline, "{fault}: the connection slot leaked");
             std::thread::yield_now();
         }
         assert_eq!((writer.hub.clients.count(), DISCONNECTS.load(Ordering::SeqCst)), (1, n + 1), "{fault}");
@@ -149,7 +149,7 @@ fn only_background_panics_terminate_process() {
 
     for (location, status) in [("connection", 0), ("task", 1), ("thread", 1)] {
         let mut child = Command::new(std::env::current_exe().unwrap());
-        let output = child.arg("only_a_background_panic").env(LOCATION_VAR, location).output().unwrap();
+        let output = child.arg("only_background_panics").env(LOCATION_VAR, location).output().unwrap();
         assert_eq!(output.status.code(), Some(status), "{location}: {output:?}");
     }
 }

@@ -45,8 +45,8 @@ impl ServerProcess {
                 Ok(text) => break text,
                 Err(_) => std::thread::sleep(Duration::from_millis(5)),
             }
-            assert!(child.try_wait().unwrap().is_none(), "the hub ended at its start");
-            assert!(Instant::now() < deadline, "the hub does not serve");
+            assert!(child.try_wait().unwrap().is_none(), "the server exited during startup");
+            assert!(Instant::now() < deadline, "timed out waiting for the server to start");
         };
         // The ready file is written atomically, so it is complete as soon as it exists.
         let ready: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -60,7 +60,7 @@ impl ServerProcess {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
             }
-            assert!(Instant::now() < deadline, "the hub does not end");
+            assert!(Instant::now() < deadline, "timed out waiting for the server to exit");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
@@ -99,7 +99,7 @@ fn status_and_shutdown_control_running_server() {
     }
 
     let (code, text, _) = run(data, &["shutdown"]);
-    assert_eq!((code, text), (Some(0), format!("hubbubd (pid {pid}) has ended\n")));
+    assert_eq!((code, text), (Some(0), format!("hubbubd (pid {pid}) stopped\n")));
     assert!(hub.wait().success());
     assert!(!data.join("hubbubd.pid").exists() && !data.join("hubbubd.pid.json").exists());
     assert_eq!(run(data, &["status"]).0, Some(1));
@@ -112,8 +112,8 @@ fn crash_is_reported_and_restart_succeeds() {
     hub.child.kill().unwrap();
     hub.child.wait().unwrap();
     let (code, text, _) = run(dir.path(), &["status"]);
-    assert_eq!((code, text.contains("left from a run that crashed")), (Some(1), true), "{text}");
-    assert_eq!(run(dir.path(), &["shutdown"]).0, Some(1), "a stale pid is not signalled");
+    assert_eq!((code, text.contains("left behind by a crash")), (Some(1), true), "{text}");
+    assert_eq!(run(dir.path(), &["shutdown"]).0, Some(1), "a stale pid is not signaled");
     let _next = ServerProcess::start(dir.path(), &[]);
     assert_eq!(run(dir.path(), &["status"]).0, Some(0));
 }
@@ -127,7 +127,7 @@ fn failed_start_preserves_operator_token() {
 
     let pid_file = dir.path().join("other.pid");
     let (code, _, error) = run(dir.path(), &["--pid-file", pid_file.to_str().unwrap()]);
-    assert_eq!((code, error.contains("another server uses the data directory")), (Some(1), true), "{error}");
+    assert_eq!((code, error.contains("is in use by another server")), (Some(1), true), "{error}");
     assert_eq!(token(), before);
 }
 
@@ -140,9 +140,9 @@ fn suspended_server_is_reported_as_unresponsive() {
     // Signal delivery is asynchronous. This returns once all threads have stopped.
     rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::UNTRACED).unwrap();
     let (code, text, _) = run(dir.path(), &["status"]);
-    assert_eq!((code, text.contains("does not answer within 2 s")), (Some(3), true), "{text}");
+    assert_eq!((code, text.contains("no response from") && text.contains("within 2 s")), (Some(3), true), "{text}");
     let (code, text, _) = run(dir.path(), &["shutdown", "--timeout", "50ms"]);
-    assert_eq!((code, text.contains("still there after 50ms")), (Some(4), true), "{text}");
+    assert_eq!((code, text.contains("still running after 50ms")), (Some(4), true), "{text}");
 }
 
 #[test]
@@ -208,7 +208,7 @@ fn config_errors_exit_with_2_and_report_line() {
     let file = file.to_str().unwrap();
     let (code, _, stderr) = run(dir.path(), &["--config", file]);
     assert_eq!(code, Some(2));
-    assert_eq!(stderr, format!("hubbubd: {file}:2:3: \"max-queu\" is not an option; is max-queue meant?\n"));
+    assert_eq!(stderr, format!("hubbubd: {file}:2:3: \"max-queu\" is not an option; did you mean max-queue?\n"));
     let (code, _, stderr) = run(dir.path(), &["check", "--threads", "0", "--listen", "0.0.0.0:0"]);
     assert_eq!((code, stderr.lines().count()), (Some(2), 2), "{stderr}");
     assert!(stderr.contains("--insecure"), "{stderr}");

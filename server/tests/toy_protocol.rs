@@ -62,11 +62,11 @@ struct ToyProtocol {
 impl ToyProtocol {
     fn execute(&self, command: &str, turn: &mut TurnContext) -> Result<(), ProtocolError> {
         let mut words = command.splitn(3, ' ');
-        let mut word = || words.next().ok_or_else(|| ProtocolError::bad_argument("a word is missing"));
+        let mut word = || words.next().ok_or_else(|| ProtocolError::bad_argument("missing argument"));
         let (name, first, second) = (word()?, word()?, word()?);
         match name {
             "sub" => {
-                let number = first.parse().map_err(|_| ProtocolError::bad_argument("the number is invalid"))?;
+                let number = first.parse().map_err(|_| ProtocolError::bad_argument("invalid subscription number"))?;
                 let subscription = Subscription { number, ..Subscription::new(Pattern::parse(second)?) };
                 self.server.subscribe(&self.client, &[subscription], turn)
             }
@@ -75,7 +75,7 @@ impl ToyProtocol {
                 let items = [Item::new(Payload::Text(second))];
                 self.server.publish(&self.caller, &grant, Messages::new(&items), Vec::new, turn).map(drop)
             }
-            _ => Err(ProtocolError::new(Code::BadCommand, "there are sub and pub")),
+            _ => Err(ProtocolError::new(Code::BadCommand, "unknown command: expected sub or pub")),
         }
     }
 }
@@ -87,7 +87,7 @@ impl Protocol for ToyProtocol {
             let head =
                 std::str::from_utf8(&unread[used..used + colon]).ok().and_then(|head| head.parse().ok());
             let Some(length) = head.filter(|length: &usize| *length < 1000) else {
-                self.server.hub.close(&self.client, CloseReason::ByClient("no netstring"), turn);
+                self.server.hub.close(&self.client, CloseReason::ByClient("invalid netstring"), turn);
                 return unread.len();
             };
             let start = used + colon + 1;
@@ -133,7 +133,7 @@ fn serve() -> [SocketAddr; 2] {
     };
     [toy, native].map(|port| {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).expect("a free port");
-        let addr = listener.local_addr().expect("it listens");
+        let addr = listener.local_addr().expect("the listener is bound");
         #[allow(clippy::disallowed_methods)] // the server's runtime wrapper is private
         drop(async_std::task::spawn(listener.run(Arc::new(port), writer.clone())));
         addr
@@ -144,15 +144,15 @@ struct Connection(BufReader<TcpStream>);
 
 impl Connection {
     fn open(addr: SocketAddr) -> Connection {
-        let stream = TcpStream::connect(addr).expect("it listens");
-        stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a time limit");
+        let stream = TcpStream::connect(addr).expect("the server is listening");
+        stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a valid timeout");
         Connection(BufReader::new(stream))
     }
 
     fn send(&mut self, text: &str) {
         let mut out = Vec::new();
         write_netstring(text, &mut out);
-        self.0.get_mut().write_all(&out).expect("it is open");
+        self.0.get_mut().write_all(&out).expect("the connection is open");
     }
 
     fn recv(&mut self) -> String {
@@ -160,7 +160,7 @@ impl Connection {
         self.0.read_until(b':', &mut head).expect("a length");
         let length: usize = String::from_utf8_lossy(&head).trim_end_matches(':').parse().expect("a number");
         let mut body = vec![0; length + 1];
-        self.0.read_exact(&mut body).expect("a text and a comma");
+        self.0.read_exact(&mut body).expect("a body and a comma");
         String::from_utf8_lossy(&body[..length]).into_owned()
     }
 }
@@ -186,9 +186,9 @@ fn custom_protocol_works_through_public_api() {
     script.send("pub $sys.client.opened forged");
     assert_eq!(script.recv(), "no not-allowed");
     let mut native_client = Connection::open(native).0;
-    native_client.get_mut().write_all(b"publish builds.512 who looks into it?\n").expect("it is open");
+    native_client.get_mut().write_all(b"publish builds.512 who looks into it?\n").expect("the connection is open");
     assert_eq!(ann.recv(), "msg 7 builds.512 who looks into it?");
     let mut reply = String::new();
-    native_client.read_line(&mut reply).expect("an answer");
+    native_client.read_line(&mut reply).expect("a reply");
     assert_eq!(reply, "ok published builds.512 to 2\n");
 }

@@ -70,7 +70,7 @@ impl FromStr for Access {
             "read-write" => Access::ReadWrite,
             _ => {
                 let message =
-                    format!("access is one of read, write, read-write and none, not {}", quote(text));
+                    format!("invalid access level {}: expected read, write, read-write or none", quote(text));
                 return Err(ProtocolError::bad_argument(message));
             }
         })
@@ -203,7 +203,7 @@ impl FromStr for Rule {
     type Err = ProtocolError;
 
     fn from_str(text: &str) -> Result<Rule, ProtocolError> {
-        let invalid = || ProtocolError::bad_argument(format!("{} must be like read-write=team.>", quote(text)));
+        let invalid = || ProtocolError::bad_argument(format!("invalid rule {}: expected ACCESS=SUBJECT, such as read-write=team.>", quote(text)));
         let (access, subject) = text.split_once('=').ok_or_else(invalid)?;
         Ok(Rule { access: access.parse()?, subject: subject.parse()? })
     }
@@ -217,7 +217,7 @@ pub fn describe_change(account: &str, subject: &Subject, access: Option<Access>)
         Some(access) => format!("{account} has {access} on {subject}"),
     };
     if subject.pattern.contains('/') {
-        return text + "; this covers no MQTT topic with a slash, since a/+/# is a.*.> here";
+        return text + "; note that MQTT topic levels map to dots, so write a/+/# as a.*.>";
     }
     text
 }

@@ -28,7 +28,7 @@ pub fn parse<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz
     if let Ok(time) = DateTime::parse_from_rfc3339(text.trim()) {
         return Ok(time.with_timezone(&zone));
     }
-    let invalid = || format!("{text} is not a time; try 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'");
+    let invalid = || format!("invalid time \"{text}\": try 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'");
     if text.len() > MAX_INPUT_LEN {
         return Err(invalid());
     }
@@ -51,7 +51,7 @@ pub fn parse<Tz: TimeZone>(text: &str, now: &DateTime<Tz>) -> Result<DateTime<Tz
     };
     // A local time is ambiguous when daylight saving time ends. Use its first occurrence.
     let resolved = zone.from_local_datetime(&local).earliest();
-    resolved.ok_or_else(|| format!("there is no {text} in your time zone: clocks are set forward then"))
+    resolved.ok_or_else(|| format!("{text} does not exist in your time zone because of a daylight saving time change"))
 }
 
 /// Parses a delay whose numbers may be words, such as `two hours` or `in half an hour`.

@@ -96,7 +96,7 @@ pub const MAX_ARGS: usize = 10;
 const _: () = {
     let mut index = 0;
     while index < COMMANDS.len() {
-        assert!(COMMANDS[index].args.len() <= MAX_ARGS, "a command has more arguments than fit");
+        assert!(COMMANDS[index].args.len() <= MAX_ARGS, "a command has more than MAX_ARGS arguments");
         index += 1;
     }
 };
@@ -149,107 +149,107 @@ use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
 
 commands! {
     Publish "publish" ["pub", "publish_message"] "CHANNEL TEXT…"
-        "send a message to everyone who is subscribed to a channel"
+        "publish a message to a channel"
         [req("channel", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly),
          opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)] Write(Channel);
-    Help "help" [] "[VERB]" "list the commands, or explain one" [opt("verb", RestOfLine)] Public;
-    Hello "hello" [] "" "introduce yourself and learn the hub's limits"
+    Help "help" [] "[VERB]" "list all commands, or describe one" [opt("verb", RestOfLine)] Public;
+    Hello "hello" [] "" "set connection options and get the server's limits"
         [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly), opt("client", JsonOnly),
          opt("echo", JsonOnly), opt("heartbeat", JsonOnly), opt("follow", JsonOnly), opt("ids", JsonOnly),
          opt("direct", JsonOnly), opt("ordered", JsonOnly)] Public JsonOnly;
-    Name "name" ["nick", "set name", "get name"] "[NEW]" "show your name, or take a new one" [opt("name", Word)] Public;
-    Whoami "whoami" [] "" "show what the hub knows about you" [] Public;
-    Ip "ip" [] "" "show your address" [] Public;
-    Connected "connected" [] "" "show when you connected, and how long ago" [] Public;
-    Whois "whois" [] "NAME" "show what the hub knows about another client" [req("name", Word)] Read(Person);
+    Name "name" ["nick", "set name", "get name"] "[NEW]" "show or change your name" [opt("name", Word)] Public;
+    Whoami "whoami" [] "" "show the details of your connection" [] Public;
+    Ip "ip" [] "" "show your IP address" [] Public;
+    Connected "connected" [] "" "show your connection's start time and duration" [] Public;
+    Whois "whois" [] "NAME" "show the details of another client" [req("name", Word)] Read(Person);
     Clients "clients" ["list clients"] "[open|closed|all] [PATTERN]"
-        "list clients that are connected, or were; * in PATTERN stands for any characters"
+        "list connected or disconnected clients; * in PATTERN matches any characters"
         [opt("state", Choice(&["open", "closed", "all"])), opt("match", Word), opt("limit", Flag),
          opt("scope", Flag)] AnyPermission;
-    Servers "servers" ["list servers"] "" "list the servers of the cluster" [] AnyPermission;
+    Servers "servers" ["list servers"] "" "list the servers in the cluster" [] AnyPermission;
     Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels" [opt("match", Word)] AnyPermission;
     Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
-        "create a channel that stays until it is deleted; with keep=30d, each message is on disk before it is acknowledged, and is kept for 30 days"
+        "create a permanent channel; keep=30d makes it durable: each message is stored before it is acknowledged, and retained for 30 days"
         [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)] Write(Channel);
-    Topic "topic" [] "CHANNEL [TOPIC…]" "show or set what a channel is about"
+    Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"
         [req("channel", Word), opt("topic", RestOfLine)] Read(Channel);
-    Delete "delete" ["deletechannel"] "CHANNEL" "delete a channel that you made with create, with its topic and history"
+    Delete "delete" ["deletechannel"] "CHANNEL" "delete a channel that you created, including its topic and history"
         [req("channel", Word)] Write(Channel);
     Subscribe "subscribe" ["join", "sub"]
         "CHANNEL… [group=NAME [ack=on]] [since=WHEN]"
-        "receive a channel's messages; * stands for one token, > for all that follow; each message of a group goes to one member, and with ack=on to another one until a member acknowledges it; since=WHEN starts with those after a message's id, a time or an age such as 10m"
+        "subscribe to channels; * matches one token and > all remaining tokens; group= delivers each message to one member of the group, and ack=on redelivers it until it is acknowledged; since= first replays the messages after a message id, a time or an age such as 10m"
         [opt("channels", Words), opt("channel", JsonOnly), opt("group", Flag), opt("since", Flag),
          opt("ack", Flag), opt("in_flight", Flag), opt("wait", Flag), opt("attempts", Flag)] Read(Channel);
-    Unsubscribe "unsubscribe" ["part", "leave"] "CHANNEL…" "stop receiving a channel's messages"
+    Unsubscribe "unsubscribe" ["part", "leave"] "CHANNEL…" "unsubscribe from channels"
         [opt("channels", Words), opt("channel", JsonOnly)] Public;
-    Ack "ack" [] "DELIVERY" "say that a message of a group with ack=on is done" [req("delivery", Word)] Public;
-    Nack "nack" [] "DELIVERY [DELAY]" "give a message of a group with ack=on back; another member gets it, after DELAY"
+    Ack "ack" [] "DELIVERY" "acknowledge a job from a group with ack=on" [req("delivery", Word)] Public;
+    Nack "nack" [] "DELIVERY [DELAY]" "reject a job so that it is redelivered, optionally after DELAY"
         [req("delivery", Word), opt("delay", Word)] Public;
-    Working "working" [] "DELIVERY" "ask for more time for a message of a group with ack=on" [req("delivery", Word)] Public;
-    Groups "groups" ["list groups"] "" "list the groups with ack=on, and how many messages wait in them" [] AnyPermission;
-    Group "group" [] "delete|retry GROUP CHANNEL" "delete a group with ack=on and its jobs, or give its dead letters to its members again"
+    Working "working" [] "DELIVERY" "extend the ack timeout of a job" [req("delivery", Word)] Public;
+    Groups "groups" ["list groups"] "" "list the groups with ack=on and their backlogs" [] AnyPermission;
+    Group "group" [] "delete|retry GROUP CHANNEL" "delete a group with ack=on and its jobs, or requeue its dead letters"
         [req("action", Choice(&["delete", "retry"])), req("group", Word), req("channel", Word)] Read(Channel);
-    Who "who" ["names"] "CHANNEL" "list who receives a channel's messages" [req("channel", Word)] Read(Channel);
-    Msg "msg" [] "NAME TEXT…" "send a message to one client"
+    Who "who" ["names"] "CHANNEL" "list a channel's subscribers" [req("channel", Word)] Read(Channel);
+    Msg "msg" [] "NAME TEXT…" "send a direct message to a client"
         [req("to", Word), req("data", Data), opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Person);
-    History "history" [] "CHANNEL [N]" "show a channel's last messages; with after=WHEN, the first ones after a message's id, a time or an age"
+    History "history" [] "CHANNEL [N]" "show a channel's latest messages; after=WHEN shows the first messages after a message id, a time or an age"
         [req("channel", Word), opt("limit", Word), opt("since", Flag), opt("after", Flag)] Read(Channel);
     Schedule "schedule" [] "CHANNEL [key=KEY] WHEN TEXT…"
-        "publish a message later; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or how long from now, such as 20m"
+        "schedule a message; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m"
         [req("channel", Word), opt("key", Flag), req("at", Word), req("data", Data), opt("headers", JsonOnly),
          opt("reply", JsonOnly)] Write(Channel);
-    Schedules "schedules" ["list schedules"] "[PATTERN]" "list the messages that are to be published later" [opt("match", Word)] AnyPermission;
-    Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]" "cancel a message that was to be published later, by its id or your key"
+    Schedules "schedules" ["list schedules"] "[PATTERN]" "list scheduled messages" [opt("match", Word)] AnyPermission;
+    Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]" "cancel a scheduled message by its id, or by its channel and your key"
         [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission;
-    Request "request" ["call"] "SERVICE TEXT…" "ask a service, and receive its answer"
+    Request "request" ["call"] "SERVICE TEXT…" "send a request to a service and wait for the response"
         [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly), opt("once", JsonOnly),
          opt("repeat", JsonOnly)] Write(Service);
-    Serve "serve" [] "SERVICE [ABOUT…]" "offer a service; requests come as events, in text as request ID SERVICE NAME: TEXT"
+    Serve "serve" [] "SERVICE [ABOUT…]" "provide a service; requests arrive as events, in text as request ID SERVICE NAME: TEXT"
         [req("service", Word), opt("about", RestOfLine)] Read(Service);
-    Unserve "unserve" [] "SERVICE" "stop offering a service" [req("service", Word)] Public;
-    Respond "respond" [] "REQUEST_ID [TEXT…]" "answer a request"
+    Unserve "unserve" [] "SERVICE" "stop providing a service" [req("service", Word)] Public;
+    Respond "respond" [] "REQUEST_ID [TEXT…]" "respond to a request"
         [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)] Public;
-    Services "services" ["list services"] "" "list the services" [] AnyPermission;
-    Reverse "reverse" [] "TEXT…" "reverse a text" [req("text", RestOfLine)] AnyPermission;
+    Services "services" ["list services"] "" "list available services" [] AnyPermission;
+    Reverse "reverse" [] "TEXT…" "reverse a string" [req("text", RestOfLine)] AnyPermission;
     Welcome "welcome" ["motd", "set welcome", "get welcome"] "[scope=server] [TEXT…]"
-        "show or set your welcome, shown by whois and to clients that message you for the first time; with scope=server, what all servers greet clients with"
+        "show or set your welcome text, which appears in whois and when a client first messages you; scope=server selects the greeting that all servers send on connect"
         [opt("scope", Flag), opt("text", RestOfLine)] AnyPermission;
-    Quiet "quiet" [] "on|off" "turn the ok lines for publishes off or on"
+    Quiet "quiet" [] "on|off" "suppress (on) or restore (off) the ok replies to publishes"
         [req("state", Choice(&["on", "off"]))] Public TextOnly;
-    Ping "ping" [] "" "ask for a sign of life" [] Public;
-    Stats "stats" [] "" "show the counters of this server" [] AnyPermission;
-    Close "close" ["quit", "exit", "bye"] "" "end the connection" [] Public;
+    Ping "ping" [] "" "check that the server responds" [] Public;
+    Stats "stats" [] "" "show this server's statistics" [] AnyPermission;
+    Close "close" ["quit", "exit", "bye"] "" "close the connection" [] Public;
     Login "login" ["operator", "auth"] "NAME PASSWORD"
-        "log in, also with a token alone; the one in operator.token in the data folder makes you an admin"
+        "log in with a name and password, or with a token alone; the token in operator.token in the data directory grants admin access"
         [opt("token", Word), opt("password", RestOfLine), opt("name", JsonOnly)] Public;
     Access "access" [] "[WHO [read|write SUBJECT]]"
-        "list accounts, tokens and rules; with a name, what somebody may do, and with a subject, why"
+        "list accounts, tokens and rules; with WHO, show that account's permissions; with SUBJECT, explain the access decision"
         [opt("who", Word), opt("right", Word), opt("subject", Word)] Public;
     Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]" "add, change or delete an account"
         [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag), opt("can", Flag),
          opt("password", RestOfLine)] Admin;
     Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public;
     Token "token" [] "create|delete ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
-        "create a token for an account, or delete one; with can=write=builds.> it may do no more than that"
+        "create or delete an access token; can=write=builds.> restricts the token to that permission"
         [req("action", Choice(&["create", "delete"])), req("of", Word), opt("expires", Flag), opt("can", Flag),
          opt("label", RestOfLine)] Public;
     Allow "allow" [] "WHO SUBJECT read|write|read-write|none|default"
-        "say what an account, or everyone, may do with a channel, service:NAME or person:NAME; default removes the rule"
+        "set the access of an account, or of everyone, to a channel, service:NAME or person:NAME; default removes the rule"
         [req("who", Word), req("subject", Word), req("access", Word)] Admin;
-    Deny "deny" [] "WHO SUBJECT" "the same as allow WHO SUBJECT none" [req("who", Word), req("subject", Word)] Admin;
-    Kick "kick" [] "NAME [REASON…]" "close the connections of a client" [req("name", Word), opt("reason", RestOfLine)] Admin;
-    Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]" "keep an account or an address out"
+    Deny "deny" [] "WHO SUBJECT" "deny access; short for allow WHO SUBJECT none" [req("who", Word), req("subject", Word)] Admin;
+    Kick "kick" [] "NAME [REASON…]" "disconnect a client" [req("name", Word), opt("reason", RestOfLine)] Admin;
+    Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]" "ban an account or an IP address"
         [req("whom", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin;
-    Unban "unban" [] "NAME|ADDRESS" "take a ban back" [req("whom", Word)] Admin;
-    Retained "retained" ["list retained"] "[PATTERN]" "list the retained messages of MQTT" [opt("match", Word)] Admin;
+    Unban "unban" [] "NAME|ADDRESS" "lift a ban" [req("whom", Word)] Admin;
+    Retained "retained" ["list retained"] "[PATTERN]" "list retained MQTT messages" [opt("match", Word)] Admin;
     Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel" [req("channel", Word)] Admin;
-    Sessions "sessions" ["list sessions"] "[NAME]" "list the persistent sessions of MQTT, or those of a client id or name"
+    Sessions "sessions" ["list sessions"] "[NAME]" "list persistent MQTT sessions, optionally by client id or name"
         [opt("name", Word)] Admin;
-    Discard "discard" [] "SESSION_ID" "delete a persistent session of MQTT with its messages" [req("session_id", Word)] Admin;
-    Import "import" [] "" "add messages of an earlier time, as history has them" [req("messages", JsonOnly)] Admin JsonOnly;
-    Drain "drain" [] "[DEADLINE_MS]" "send all clients away, then stop the server"
+    Discard "discard" [] "SESSION_ID" "delete a persistent MQTT session and its queued messages" [req("session_id", Word)] Admin;
+    Import "import" [] "" "import messages in the format returned by history" [req("messages", JsonOnly)] Admin JsonOnly;
+    Drain "drain" [] "[DEADLINE_MS]" "disconnect all clients gracefully, then stop the server"
         [opt("deadline_ms", Word)] Admin;
-    Shutdown "shutdown" [] "[DEADLINE_MS]" "the same as drain"
+    Shutdown "shutdown" [] "[DEADLINE_MS]" "same as drain"
         [opt("deadline_ms", Word)] Admin;
 }
 
@@ -282,9 +282,9 @@ impl CommandSpec {
             Code::BadCommand,
             match closest_match(word, names) {
                 Some(name) => {
-                    format!("there is no command {}; did you mean {name}? help lists all", quote(word))
+                    format!("unknown command {}; did you mean {name}? use help to list commands", quote(word))
                 }
-                None => format!("there is no command {}; help lists all", quote(word)),
+                None => format!("unknown command {}; use help to list commands", quote(word)),
             },
         )
     }
@@ -369,7 +369,7 @@ impl<'a> Command<'a> {
         match self.value(name) {
             None | Some(Value::Json("null")) => Ok(None),
             Some(Value::Text(raw) | Value::Json(raw)) => {
-                raw.parse().map(Some).map_err(|_| self.invalid_argument(name, "a whole number from 0", raw))
+                raw.parse().map(Some).map_err(|_| self.invalid_argument(name, "a non-negative integer", raw))
             }
         }
     }
@@ -424,7 +424,7 @@ impl<'a> Command<'a> {
 
     /// Returns the error for a missing argument.
     pub fn missing_argument(&self, name: &str) -> ProtocolError {
-        ProtocolError::bad_argument(format!("{} needs {name}: {}", self.spec.name, self.spec.usage_line()))
+        ProtocolError::bad_argument(format!("{} requires {name}; usage: {}", self.spec.name, self.spec.usage_line()))
     }
 
     fn invalid_argument(&self, name: &str, expected: &str, actual: &str) -> ProtocolError {
@@ -442,7 +442,7 @@ mod tests {
         for spec in COMMANDS {
             assert!(spec.args.len() <= MAX_ARGS, "{}", spec.name);
             for name in std::iter::once(&spec.name).chain(spec.aliases) {
-                assert!(seen.insert(*name), "{name} stands twice");
+                assert!(seen.insert(*name), "duplicate name: {name}");
                 assert_eq!(CommandSpec::find(&name.to_uppercase()).map(|spec| spec.op), Some(spec.op));
             }
         }

@@ -47,7 +47,7 @@ impl FromStr for Fingerprint {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Fingerprint, String> {
-        let invalid = || "a fingerprint is SHA256: and 64 hexadecimal digits".to_owned();
+        let invalid = || "expected SHA256: followed by 64 hexadecimal digits".to_owned();
         let text = text.trim();
         let has_prefix = text.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX));
         let digits = if has_prefix { &text[PREFIX.len()..] } else { text };

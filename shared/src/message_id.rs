@@ -126,7 +126,7 @@ impl FromStr for MessageId {
                 .then_some(MessageId { hlc: ms << COUNTER_BITS | counter, server: rest as u16 })
         };
         parse().ok_or_else(|| {
-            ProtocolError::bad_argument(format!("{} is not the id of a message", crate::names::quote(text)))
+            ProtocolError::bad_argument(format!("invalid message id {}", crate::names::quote(text)))
         })
     }
 }

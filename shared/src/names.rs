@@ -92,7 +92,7 @@ pub fn validate_client_name(text: &str) -> Result<&str, ProtocolError> {
 
 fn check_client_name(text: &str) -> Result<(), ProtocolError> {
     const RULE: &str =
-        "a name is 1 to 32 of A-Z a-z 0-9 _ - . [ ] { } ^ | and starts with a letter, a digit or _";
+        "a name must be 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ | and start with a letter, a digit or _";
     let bytes = text.as_bytes();
     let is_allowed = |b: &u8| b.is_ascii_alphanumeric() || b"_-.[]{}^|".contains(b);
     let is_valid = bytes.len() <= MAX_NAME_BYTES
@@ -241,7 +241,7 @@ pub fn overlap(first: &str, second: &str) -> Option<bool> {
 }
 
 fn bad_channel(text: &str, reason: Cow<'static, str>) -> ProtocolError {
-    let reason = if text == "#" { "that is how MQTT writes it; # is > here".into() } else { reason };
+    let reason = if text == "#" { "# is an MQTT wildcard; use > instead".into() } else { reason };
     ProtocolError::new(Code::BadChannel, format!("{}: {reason}", quote(text)))
 }
 
@@ -268,14 +268,18 @@ const BYTE_CLASSES: [u8; 256] = {
     table
 };
 
-const BAD_LENGTH: &str = "a channel name has 1 to 1024 bytes";
+const BAD_LENGTH: &str = "a channel name must be 1 to 1024 bytes long";
 
 fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, str>> {
     let bytes = name.as_bytes();
     if bytes.is_empty() || bytes.len() > MAX_ENCODED_CHANNEL_BYTES {
         return Err(BAD_LENGTH.into());
     }
-    let (mut tokens, mut length, mut is_wildcard_token, mut is_plain) = (1, 0, false, true);
+
+    let mut tokens = 1;
+    let mut length = 0;
+    let mut is_wildcard_token = false;
+    let mut is_plain = true;
     for (at, &byte) in bytes.iter().enumerate() {
         match BYTE_CLASSES[byte as usize] {
             PLAIN if !is_wildcard_token => length += 1,
@@ -287,7 +291,7 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
                 (tokens, length, is_wildcard_token) = (tokens + 1, 0, false);
             }
             WILDCARD if !allow_wildcards => {
-                return Err("only a subscription may have wildcards; name one channel here".into());
+                return Err("wildcards are allowed only in subscriptions; specify a single channel".into());
             }
             WILDCARD if length == 0 => {
                 if byte == b'>' && at + 1 != bytes.len() {
@@ -295,8 +299,8 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
                 }
                 (length, is_wildcard_token) = (1, true);
             }
-            PLAIN | CONTEXTUAL | WILDCARD => return Err("* and > are wildcards only as whole tokens".into()),
-            _ if name.ends_with("/#") => return Err("that is how MQTT writes it; a/+/# is a.*.> here".into()),
+            PLAIN | CONTEXTUAL | WILDCARD => return Err("a wildcard (* or >) must be a whole token".into()),
+            _ if name.ends_with("/#") => return Err("MQTT wildcards are not valid here; write a/+/# as a.*.>".into()),
             _ => return Err(format!("write {:?} as %{byte:02X} in a channel name", char::from(byte)).into()),
         }
     }
@@ -304,10 +308,10 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
         return Err("a token between dots must not be empty".into());
     }
     if tokens > MAX_CHANNEL_TOKENS {
-        return Err("a channel name has at most 32 tokens".into());
+        return Err("a channel name may have at most 32 tokens".into());
     }
     if name == "$" {
-        return Err("a leading $ marks the hub's own channels, such as $sys".into());
+        return Err("a leading $ is reserved for system channels, such as $sys".into());
     }
     let decoded_len = if is_plain { bytes.len() } else { check_canonical(name)? };
     if decoded_len > MAX_CHANNEL_BYTES {
@@ -339,7 +343,7 @@ fn check_canonical(name: &str) -> Result<usize, Cow<'static, str>> {
                 return Err("a channel name must be in Unicode Normalization Form C (NFC)".into());
             }
             return Err(
-                format!("a channel has only one spelling; write this token as \"{canonical}\"").into()
+                format!("non-canonical channel name; write this token as \"{canonical}\"").into()
             );
         }
     }

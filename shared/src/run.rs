@@ -76,24 +76,24 @@ impl RunFile {
     /// Parses and validates a run file. `id` is the run ID from its file name.
     pub fn parse(id: &str, content: &[u8]) -> Result<RunFile, String> {
         if content.len() > MAX_RUN_FILE_BYTES {
-            return Err(format!("it is over {MAX_RUN_FILE_BYTES} bytes"));
+            return Err(format!("file exceeds {MAX_RUN_FILE_BYTES} bytes"));
         }
         let file: RunFile = serde_json::from_slice(content).map_err(|error| error.to_string())?;
         if file.id != id {
-            return Err("it is about another run than its name says".into());
+            return Err("run ID does not match the file name".into());
         }
         for name in [&file.ready.name, &file.cluster] {
             ClientName::parse(name).map_err(|error| error.message.into_owned())?;
         }
         if !file.data_dir.is_absolute() || !file.pid_file.is_absolute() {
-            return Err("its paths are not absolute".into());
+            return Err("paths must be absolute".into());
         }
         Ok(file)
     }
 }
 
 fn to_json_line(value: &impl Serialize) -> Vec<u8> {
-    let mut json = serde_json::to_vec(value).expect("names, addresses and paths of UTF-8 become JSON");
+    let mut json = serde_json::to_vec(value).expect("paths must be UTF-8");
     json.push(b'\n');
     json
 }
@@ -155,9 +155,9 @@ mod tests {
         let parse_error = |change: &dyn Fn(&mut RunFile)| {
             let mut file = example();
             change(&mut file);
-            RunFile::parse("0192", &file.to_json()).expect_err("it is wrong")
+            RunFile::parse("0192", &file.to_json()).expect_err("invalid run file")
         };
-        assert!(parse_error(&|file| file.id = "0193".into()).contains("another run"));
+        assert!(parse_error(&|file| file.id = "0193".into()).contains("does not match"));
         assert!(parse_error(&|file| file.ready.name = "a b".into()).contains("a b"));
         assert!(parse_error(&|file| file.cluster = "\u{1b}[2J".into()).contains("1 to 32"));
         assert!(parse_error(&|file| file.data_dir = "d".into()).contains("absolute"));

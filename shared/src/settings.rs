@@ -19,12 +19,12 @@ pub fn read(path: &Path) -> Result<String, Error> {
     File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)).map_err(add_path)?;
     let invalid_data = |message: String| Error::new(ErrorKind::InvalidData, message);
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(invalid_data(format!("{file} is over 1 MiB, too much for a configuration file")));
+        return Err(invalid_data(format!("{file} is too large: a configuration file is limited to 1 MiB")));
     }
     String::from_utf8(bytes).map_err(|error| {
         let valid = String::from_utf8_lossy(&error.as_bytes()[..error.utf8_error().valid_up_to()]);
         let (line, column) = position(&valid, valid.len());
-        invalid_data(format!("{file}:{line}:{column}: the file is not UTF-8 from here on"))
+        invalid_data(format!("{file}:{line}:{column}: invalid UTF-8"))
     })
 }
 
@@ -55,9 +55,9 @@ mod tests {
         let read_error = |name: &str| read(&dir.path().join(name)).unwrap_err().to_string();
         assert!(read_error("absent.toml").contains("absent.toml: No such file"));
         std::fs::write(dir.path().join("latin.toml"), b"# ok\nname = 'h\xf6rn'\n").unwrap();
-        assert!(read_error("latin.toml").ends_with("latin.toml:2:10: the file is not UTF-8 from here on"));
+        assert!(read_error("latin.toml").ends_with("latin.toml:2:10: invalid UTF-8"));
         std::fs::write(dir.path().join("huge.toml"), vec![b'#'; MAX_FILE_BYTES as usize + 1]).unwrap();
-        assert!(read_error("huge.toml").contains("over 1 MiB"));
+        assert!(read_error("huge.toml").contains("limited to 1 MiB"));
         assert!(read(dir.path()).is_err());
     }
 

@@ -185,7 +185,7 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
         eprintln!("{label}: {} of {rounds}", round + 1);
         let index = round % FAILURE_CLUSTER_SIZE;
         let name = server_name(index);
-        let Some(hub) = cluster.servers.remove(&index) else { bail!("no server has seat {index}") };
+        let Some(hub) = cluster.servers.remove(&index) else { bail!("no server with index {index}") };
         cluster.discard_events();
         let start = Instant::now();
         let hub = match failure {
@@ -203,7 +203,7 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
             let remaining = TIMEOUT.saturating_sub(start.elapsed());
             let event = cluster.events.recv_timeout(remaining).ok();
             let Some(Event { received_at, index: reporter, object }) = event else {
-                bail!("{name} was {label}, and only {reporters:?} told of it in {} s", TIMEOUT.as_secs());
+                bail!("{name} was {label}, but only {reporters:?} reported it within {} s", TIMEOUT.as_secs());
             };
             let is_down_event = object["channel"] == "$sys.server.down" && object["data"]["name"] == *name;
             if is_down_event && reporter != index && reporters.insert(reporter) {
@@ -302,7 +302,7 @@ impl BenchCluster {
                 if alive == size {
                     break;
                 }
-                ensure!(Instant::now() < deadline, "{} knows {alive} of {size} servers", server_name(*index));
+                ensure!(Instant::now() < deadline, "{} lists {alive} of {size} servers as alive", server_name(*index));
                 std::thread::sleep(POLL_INTERVAL);
             }
         }
@@ -320,7 +320,7 @@ impl BenchCluster {
         let pair_count = publishers.len() * publishers.len();
         let deadline = Instant::now() + TIMEOUT;
         while reached.len() < pair_count {
-            ensure!(Instant::now() < deadline, "{} of {pair_count} pairs of servers are linked", reached.len());
+            ensure!(Instant::now() < deadline, "only {} of {pair_count} server pairs are linked", reached.len());
             for (index, publisher) in &mut publishers {
                 // Skip servers whose probe has already reached all subscribers.
                 if self.servers.keys().any(|to| !reached.contains(&(*index, *to))) {
@@ -371,7 +371,7 @@ impl Connection {
         writeln!(self.stream, "{{\"op\":\"{op}\",\"id\":1}}")?;
         loop {
             let mut line = String::new();
-            ensure!(self.lines.read_line(&mut line)? > 0, "the server ended the connection");
+            ensure!(self.lines.read_line(&mut line)? > 0, "connection closed by the server");
             let mut object: Value = serde_json::from_str(&line)?;
             if object["re"] == 1 {
                 return Ok(object["ok"].take());

@@ -33,7 +33,8 @@ fn main() -> ExitCode {
                 continue;
             }
 
-            let (worst, limit) = (workload.measure(Clock::Wall), workload.limit * args.scale);
+            let worst = workload.measure(Clock::Wall);
+            let limit = workload.limit * args.scale;
             let is_late = worst.iter().any(|latency| *latency > limit);
             measured += 1;
             failed += usize::from(is_late);

@@ -142,7 +142,7 @@ fn main() -> ExitCode {
 }
 
 fn measure(options: &Options) -> Result<()> {
-    ensure!(options.rounds > 0, "--rounds is at least 1");
+    ensure!(options.rounds > 0, "--rounds must be at least 1");
     let listeners = ["--legacy", "blob=127.0.0.1:0", "--legacy", "points=127.0.0.1:0"];
     let hub = hub::builder().args(listeners).try_start().map_err(anyhow::Error::msg)?;
     println!("{:<34}{:>14}{:>14}  then", "", "median", "worst");
@@ -150,7 +150,7 @@ fn measure(options: &Options) -> Result<()> {
         let mut rounds = Vec::new();
         for _ in 0..options.rounds {
             rounds.push(benchmark.run(&hub)?);
-            wait::until("the hub to be at rest", || (hub.stat("requests_open") == 0).then_some(()));
+            wait::until("the hub to be idle", || (hub.stat("requests_open") == 0).then_some(()));
         }
         println!("{}: hubbub {}", benchmark.name, benchmark.command.join(" "));
         for metric in benchmark.metrics {
@@ -167,7 +167,7 @@ impl Benchmark {
         let _attackers = if self.saturated { saturate(hub)? } else { Vec::new() };
         let mut command = hubbub_command();
         command.args(self.command).args(["--json", "--at", &addr.to_string()]);
-        let output = command.output().context("hubbub cannot be run")?;
+        let output = command.output().context("failed to run hubbub")?;
         let stdout = String::from_utf8_lossy(&output.stdout);
         let last = stdout.lines().last().unwrap_or_default();
         serde_json::from_str(last).with_context(|| {
@@ -187,7 +187,7 @@ fn saturate(hub: &Hub) -> Result<Vec<TcpStream>> {
         attackers.push(attacker);
     }
     let is_saturated = || (hub.stat("requests_open") > (ATTACKERS * REQUESTS_PER_ATTACKER / 2) as u64).then_some(());
-    wait::until("the workers to have enough", is_saturated);
+    wait::until("the worker pool to be saturated", is_saturated);
     Ok(attackers)
 }
 

@@ -24,9 +24,9 @@ pub fn example(name: &str) -> PathBuf {
 }
 
 fn find(name: &str, build_args: &[&str]) -> PathBuf {
-    let test = std::env::current_exe().expect("a running test knows its own path");
+    let test = std::env::current_exe().expect("failed to locate the test executable");
     // target/<profile>/deps/<test>
-    let profile_dir = test.ancestors().nth(2).expect("cargo puts tests two folders deep").to_owned();
+    let profile_dir = test.ancestors().nth(2).expect("test executable is not in target/<profile>/deps").to_owned();
     let path = profile_dir.join(name);
     let _guard = BUILD_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     if !path.exists() {

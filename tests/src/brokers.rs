@@ -5,7 +5,8 @@ use serde_json::{json, Value};
 
 /// Encodes an MQTT packet from its first byte and the parts of its body.
 pub fn packet(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
-    let (body, mut out) = (parts.concat(), vec![kind]);
+    let body = parts.concat();
+    let mut out = vec![kind];
     let mut length = body.len();
     while length >= 0x80 {
         out.push(length as u8 | 0x80);
@@ -94,7 +95,8 @@ impl Mqtt {
 
     /// Reads a packet and returns its first byte and its body.
     pub fn packet(&mut self) -> (u8, Vec<u8>) {
-        let (kind, mut length) = (self.socket.bytes(1)[0], 0);
+        let kind = self.socket.bytes(1)[0];
+        let mut length = 0;
         for shift in [0, 7, 14, 21] {
             let byte = self.socket.bytes(1)[0];
             length |= usize::from(byte & 0x7f) << shift;
@@ -185,7 +187,7 @@ impl Nats {
 
     /// Reads an `INFO` line.
     pub fn next_info(&mut self) -> &Value {
-        self.info = serde_json::from_str(&self.socket.expect_line()["INFO".len()..]).expect("it is JSON");
+        self.info = serde_json::from_str(&self.socket.expect_line()["INFO".len()..]).expect("INFO is not valid JSON");
         &self.info
     }
 

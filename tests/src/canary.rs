@@ -52,7 +52,7 @@ impl Canary {
     pub fn assert_healthy(mut self) -> CanaryReport {
         let mut stalls = self.stop_and_join().unwrap_or_else(|_| panic!("the canary failed"));
         stalls.sort_unstable();
-        let max_stall = *stalls.last().expect("at least one message was sent");
+        let max_stall = *stalls.last().expect("canary sent no messages");
         assert!(max_stall < MAX_STALL, "a message waited for {max_stall:?} of the hub's CPU time");
         CanaryReport { messages: stalls.len(), max_stall }
     }

@@ -91,14 +91,14 @@ impl Client {
             match self.receive() {
                 Some(Received::Reply(lines, json)) => return Reply { request: request.to_owned(), lines, json },
                 Some(Received::Event(line, json)) => self.events.push_back(Event { line, json }),
-                None => panic!("the hub closed instead of replying to {request:?}; it sent {:?}", self.events),
+                None => panic!("connection closed before the reply to {request:?}; buffered events: {:?}", self.events),
             }
         }
     }
 
     /// Returns the next event. Panics if a reply arrives first or the connection closes.
     pub fn event(&mut self) -> Event {
-        self.next_event().expect("the hub closed the connection; expected an event")
+        self.next_event().expect("expected an event, but the connection closed")
     }
 
     /// Returns the next event, or `None` at the end of the stream.
@@ -108,7 +108,7 @@ impl Client {
         }
         match self.receive()? {
             Received::Event(line, json) => Some(Event { line, json }),
-            Received::Reply(lines, _) => panic!("expected an event, and got a reply: {lines:?}"),
+            Received::Reply(lines, _) => panic!("expected an event, got a reply: {lines:?}"),
         }
     }
 
@@ -120,7 +120,7 @@ impl Client {
         loop {
             let event = self.event();
             if event.get("event") != "notice" {
-                assert!(event.is_message(), "expected a message, and got {event:?}");
+                assert!(event.is_message(), "expected a message, got {event:?}");
                 return event;
             }
         }
@@ -136,7 +136,7 @@ impl Client {
     /// A ping acts as the barrier: its reply follows all events that were queued before it.
     pub fn assert_no_events(&mut self) {
         self.call("ping").ok();
-        assert!(self.events.is_empty(), "the hub sent unexpected events: {:?}", self.events);
+        assert!(self.events.is_empty(), "unexpected events: {:?}", self.events);
     }
 
     /// Returns all events that the hub queued for this client before the call.
@@ -154,11 +154,11 @@ impl Client {
         loop {
             match self.events.pop_front().map(|e| Received::Event(e.line, e.json)).or_else(|| self.receive()) {
                 Some(Received::Event(line, _)) if line.starts_with("* closing: ") => {
-                    assert!(line.starts_with(&prefix), "closed with {line:?} and not with {code}");
+                    assert!(line.starts_with(&prefix), "expected close code {code}, got {line:?}");
                     message = Some(line[prefix.len()..].to_owned());
                 }
-                Some(other) => assert!(message.is_none(), "{other:?} came after the closing event"),
-                None => return message.unwrap_or_else(|| panic!("closed without a closing event {code}")),
+                Some(other) => assert!(message.is_none(), "received {other:?} after the closing event"),
+                None => return message.unwrap_or_else(|| panic!("connection closed without a closing event; expected {code}")),
             }
         }
     }
@@ -180,7 +180,7 @@ impl Client {
         let timeout = self.socket.timeout;
         self.codec
             .receive(&mut self.socket, timeout)
-            .unwrap_or_else(|| panic!("the hub sent nothing within {timeout:?}"))
+            .unwrap_or_else(|| panic!("received nothing from the hub within {timeout:?}"))
     }
 }
 
@@ -243,6 +243,6 @@ impl Reply {
     }
 
     fn status_line(&self) -> &str {
-        self.lines.last().expect("a reply has a last line")
+        self.lines.last().expect("reply is empty")
     }
 }

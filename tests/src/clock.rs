@@ -23,7 +23,7 @@ impl Clock {
         let library =
             prerequisite::require("libfaketime", prerequisite::INSTALL, library.ok_or("not found"))?;
 
-        let clock = Clock { library, dir: tempfile::tempdir().expect("a temporary folder can be made") };
+        let clock = Clock { library, dir: tempfile::tempdir().expect("failed to create a temporary directory") };
         clock.set_offset(0);
         Some(clock)
     }
@@ -40,7 +40,7 @@ impl Clock {
     /// Sets the offset from real time. Hubs pick it up within two seconds.
     pub fn set_offset(&self, seconds: i64) {
         let next = self.dir.path().join("next");
-        fs::write(&next, format!("{seconds:+}\n")).expect("the folder is writable");
-        fs::rename(next, self.dir.path().join("offset")).expect("the folder is writable");
+        fs::write(&next, format!("{seconds:+}\n")).expect("failed to write the offset file");
+        fs::rename(next, self.dir.path().join("offset")).expect("failed to replace the offset file");
     }
 }

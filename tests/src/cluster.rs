@@ -46,9 +46,9 @@ impl Cluster {
     /// Like [`Cluster::start`], but passes each server's index and builder through `configure`,
     /// also on every restart.
     pub fn with(count: usize, configure: impl Fn(usize, Builder) -> Builder + Send + Sync + 'static) -> Cluster {
-        assert!(count <= NAMES.len(), "there are names for {}", NAMES.len());
+        assert!(count <= NAMES.len(), "at most {} servers are supported", NAMES.len());
         let dir = tempfile::Builder::new().prefix("hubbub-run-").tempdir();
-        let dir = dir.expect("a temporary folder can be made");
+        let dir = dir.expect("failed to create a temporary directory");
         let mut cluster = Cluster { hubs: Vec::new(), configure: Box::new(configure), dir };
         cluster.hubs = (0..count).map(|index| cluster.builder_for(index).start()).collect();
         cluster
@@ -131,7 +131,7 @@ impl Cluster {
     pub fn terminate(&mut self, index: usize) {
         self.hubs[index].terminate();
         let status = self.hubs[index].wait_exit();
-        assert!(status.success(), "{} ended with {status}", NAMES[index]);
+        assert!(status.success(), "{} exited with {status}", NAMES[index]);
     }
 
     /// Restarts a stopped server with the same name, on new ports.
@@ -142,7 +142,7 @@ impl Cluster {
     /// Restarts a stopped server with the same name, on its previous ports.
     pub fn restart_in_place(&mut self, index: usize) {
         let ready = self.hubs[index].ready();
-        let addr = |key: &str| ready[key].as_str().expect("the ready file names both addresses").to_owned();
+        let addr = |key: &str| ready[key].as_str().expect("ready file lacks an address").to_owned();
         let builder = self.builder_for(index).listen(addr("client_addr")).peer_listen(addr("peer_addr"));
         self.hubs[index] = builder.start();
     }
@@ -172,7 +172,7 @@ pub fn wait_converged(hubs: &[&Hub], timeout: Duration) -> Duration {
         let is_complete = |view: &View| view.missing.is_empty() && view.alive.iter().eq(names.iter().copied());
         views.iter().all(is_complete).then_some(())
     });
-    assert!(joined.is_some(), "not one hub after {timeout:?}: {views:#?}");
+    assert!(joined.is_some(), "cluster did not converge within {timeout:?}: {views:#?}");
     started.elapsed()
 }
 

@@ -26,7 +26,7 @@ pub struct Storage {
 impl Backend {
     /// Creates empty storage. Returns `None` if the test is skipped because PostgreSQL is missing.
     pub fn storage(self) -> Option<Storage> {
-        let dir = tempfile::tempdir().expect("a temporary folder can be made");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let database = match self {
             Backend::Sqlite => None,
             Backend::Postgres => {
@@ -52,7 +52,7 @@ impl Storage {
     /// Creates empty storage with the same backend.
     pub fn new_like(&self) -> Storage {
         let backend = if self.database.is_some() { Backend::Postgres } else { Backend::Sqlite };
-        backend.storage().expect("this machine has that store")
+        backend.storage().expect("backend is unavailable")
     }
 
     /// Returns a builder for a server named `alpha` that uses this storage.
@@ -83,10 +83,10 @@ impl Storage {
     pub fn open(&self, name: &str) -> Box<dyn Database> {
         match &self.database {
             Some((_, url)) => {
-                let address = url.parse().expect("the address is valid");
-                Box::new(hubbub_store::Postgres::open(address, name).expect("the database opens"))
+                let address = url.parse().expect("invalid database URL");
+                Box::new(hubbub_store::Postgres::open(address, name).expect("failed to open the database"))
             }
-            None => Box::new(hubbub_store::Sqlite::open(self.path()).expect("the database opens")),
+            None => Box::new(hubbub_store::Sqlite::open(self.path()).expect("failed to open the database")),
         }
     }
 
@@ -99,11 +99,11 @@ impl Storage {
             return output.lines().map(str::to_owned).collect();
         }
         let database =
-            rusqlite::Connection::open(self.path().join("hubbub.db")).expect("the database is there");
+            rusqlite::Connection::open(self.path().join("hubbub.db")).expect("failed to open the database");
         let Ok(mut statement) = database.prepare(sql) else { return Vec::new() };
         let columns = statement.column_count();
         if columns == 0 {
-            statement.execute([]).expect("the statement is good");
+            statement.execute([]).expect("statement failed");
             return Vec::new();
         }
         let format_row = |r: &rusqlite::Row<'_>| {
@@ -115,8 +115,8 @@ impl Storage {
             };
             (0..columns).map(column).collect::<Result<Vec<String>, _>>().map(|columns| columns.join("|"))
         };
-        let rows = statement.query_map([], format_row).expect("the statement is good");
-        rows.map(|row| row.expect("a row")).collect()
+        let rows = statement.query_map([], format_row).expect("statement failed");
+        rows.map(|row| row.expect("failed to read a row")).collect()
     }
 }
 

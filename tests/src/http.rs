@@ -39,10 +39,8 @@ impl Response {
 /// Sends a request on an existing connection and reads the response.
 pub fn request_on(socket: &mut Socket, method_and_path: &str, headers: &[&str], body: impl AsRef<[u8]>) -> Response {
     let body = body.as_ref();
-    let host = match headers.iter().any(|header| header.starts_with("Host:")) {
-        true => "",
-        false => "Host: localhost:7411\r\n",
-    };
+    let has_host = headers.iter().any(|header| header.starts_with("Host:"));
+    let host = if has_host { "" } else { "Host: localhost:7411\r\n" };
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let head = format!("{method_and_path} HTTP/1.1\r\n{host}{headers}Content-Length: {}\r\n\r\n", body.len());
     socket.send([head.as_bytes(), body].concat());
@@ -58,12 +56,12 @@ pub fn read(socket: &mut Socket) -> Response {
     let head = head(socket);
     let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: "));
     let length = length.and_then(|length| length.parse().ok()).unwrap_or_default();
-    let body = String::from_utf8(socket.bytes(length)).expect("text");
+    let body = String::from_utf8(socket.bytes(length)).expect("response body is not UTF-8");
     Response { status: status(&head), head, body }
 }
 
 fn status(head: &str) -> u32 {
-    head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("a status")
+    head.split(' ').nth(1).and_then(|status| status.parse().ok()).expect("invalid status line")
 }
 
 /// Reads the status line and headers. If the body is chunked, switches the socket to chunk

@@ -39,7 +39,7 @@ pub struct Hub {
 /// Returns a builder with the default configuration.
 pub fn builder() -> Builder {
     let dir =
-        tempfile::Builder::new().prefix("hubbub-test-").tempdir().expect("a temporary folder can be made");
+        tempfile::Builder::new().prefix("hubbub-test-").tempdir().expect("failed to create a temporary directory");
     Builder {
         args: Vec::new(),
         env: Vec::new(),
@@ -148,7 +148,7 @@ impl Builder {
     fn into_hub(self, (child, ready): (Child, Value)) -> Hub {
         let (data_dir, run_dir) = self.dirs();
         let addr = ready["client_addr"].as_str().and_then(|a| a.parse().ok());
-        let addr = addr.unwrap_or_else(|| panic!("the ready file names no client_addr: {ready}"));
+        let addr = addr.unwrap_or_else(|| panic!("ready file has no client_addr: {ready}"));
         Hub { child, data_dir, run_dir, addr, ready, dir: self.dir }
     }
 
@@ -171,13 +171,13 @@ impl Builder {
             command.arg("--data-dir").arg(&data_dir);
         }
         command.arg("--ready-file").arg(&ready_file).args(&self.args);
-        let mut child = command.spawn().unwrap_or_else(|e| panic!("starting hubbubd: {e}"));
+        let mut child = command.spawn().unwrap_or_else(|e| panic!("failed to start hubbubd: {e}"));
         let ready = wait::within(wait::DEFAULT_TIMEOUT, || {
             if let Ok(text) = std::fs::read_to_string(&ready_file) {
                 // The file is created atomically, so it is never partial.
-                return Some(Ok(serde_json::from_str::<Value>(&text).expect("the ready file is JSON")));
+                return Some(Ok(serde_json::from_str::<Value>(&text).expect("ready file is not valid JSON")));
             }
-            child.try_wait().expect("a child can be waited for").map(Err)
+            child.try_wait().expect("failed to poll hubbubd").map(Err)
         });
         let log = || read_log(self.dir.path());
         let ready = match ready {
@@ -186,7 +186,7 @@ impl Builder {
             None => {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(format!("no ready file in time\n{}", log()));
+                return Err(format!("timed out waiting for the ready file\n{}", log()));
             }
         };
         Ok((child, ready))
@@ -214,7 +214,7 @@ impl Builder {
                 command.env_remove(name);
             }
         }
-        let file = |name| std::fs::File::create(self.dir.path().join(name)).expect("a file can be made");
+        let file = |name| std::fs::File::create(self.dir.path().join(name)).expect("failed to create an output file");
         command.envs(self.env.iter().map(|(k, v)| (k, v))).current_dir(self.dir.path());
         command.stdin(Stdio::null()).stdout(file("stdout")).stderr(file("stderr"));
         command
@@ -245,19 +245,19 @@ impl Hub {
     /// Returns the address of the peer listener.
     pub fn peer_addr(&self) -> SocketAddr {
         let addr = self.ready["peer_addr"].as_str().and_then(|addr| addr.parse().ok());
-        addr.unwrap_or_else(|| panic!("the ready file names no peer_addr: {}", self.ready))
+        addr.unwrap_or_else(|| panic!("ready file has no peer_addr: {}", self.ready))
     }
 
     /// Returns the address of a protocol's dedicated listener.
     pub fn port(&self, protocol: &str) -> SocketAddr {
         let addr = self.ready["ports"][protocol].as_str().and_then(|addr| addr.parse().ok());
-        addr.unwrap_or_else(|| panic!("the ready file has no port for {protocol}: {}", self.ready))
+        addr.unwrap_or_else(|| panic!("ready file has no port for {protocol}: {}", self.ready))
     }
 
     /// Returns the address of a legacy protocol's listener.
     pub fn legacy_addr(&self, protocol: &str) -> SocketAddr {
         let addr = self.ready["doors"][protocol].as_str().and_then(|addr| addr.parse().ok());
-        addr.unwrap_or_else(|| panic!("the ready file has no listener for {protocol}: {}", self.ready))
+        addr.unwrap_or_else(|| panic!("ready file has no listener for {protocol}: {}", self.ready))
     }
 
     /// Opens a raw connection to a legacy protocol's listener.
@@ -308,12 +308,12 @@ impl Hub {
 
     /// Returns the standard error so far.
     pub fn stderr(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("stderr")).expect("its error output is a file")
+        std::fs::read_to_string(self.dir.path().join("stderr")).expect("failed to read the stderr file")
     }
 
     /// Returns the standard output so far.
     pub fn stdout(&self) -> String {
-        std::fs::read_to_string(self.dir.path().join("stdout")).expect("its output is a file")
+        std::fs::read_to_string(self.dir.path().join("stdout")).expect("failed to read the stdout file")
     }
 
     /// Reads the operator token from the data directory.
@@ -361,7 +361,7 @@ impl Hub {
     pub fn stat(&self, key: &str) -> u64 {
         let reply = self.client(Encoding::Json).call("stats");
         let ok = reply.json();
-        ok[key].as_u64().unwrap_or_else(|| panic!("stats has no number {key}: {ok}"))
+        ok[key].as_u64().unwrap_or_else(|| panic!("stats has no numeric field {key}: {ok}"))
     }
 
     /// Suspends the hub, leaving its sockets open.
@@ -373,10 +373,10 @@ impl Hub {
         let Ok(write_lock) = std::fs::File::open(format!("{database}.lock")) else {
             return self.process().pause();
         };
-        write_lock.lock().expect("the write lock can be taken");
+        write_lock.lock().expect("failed to acquire the write lock");
         self.process().pause();
         // Closing is not enough: a child that another test has forked shares the lock until its `exec`.
-        write_lock.unlock().expect("the write lock is held");
+        write_lock.unlock().expect("failed to release the write lock");
     }
 
     /// Sends `SIGTERM`.
@@ -398,13 +398,13 @@ impl Hub {
 
     /// Waits for the process to exit. Panics after `timeout`.
     pub fn wait_exit_within(&mut self, timeout: Duration) -> ExitStatus {
-        wait::within(timeout, || self.child.try_wait().expect("a child can be waited for"))
-            .unwrap_or_else(|| panic!("hubbubd has not ended after {timeout:?}"))
+        wait::within(timeout, || self.child.try_wait().expect("failed to poll hubbubd"))
+            .unwrap_or_else(|| panic!("hubbubd did not exit within {timeout:?}"))
     }
 
     /// Returns `true` if the process has not exited.
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("a child can be waited for").is_none()
+        self.child.try_wait().expect("failed to poll hubbubd").is_none()
     }
 }
 

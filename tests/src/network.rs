@@ -27,9 +27,10 @@ fn run(line: &str) -> Result<(), String> {
     let mut words = line.split_whitespace();
     let mut command = Command::new(words.next().unwrap_or_default());
     let output = command.args(words).output().map_err(|e| format!("{line}: {e}"))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr).trim())),
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("{line}: {}", String::from_utf8_lossy(&output.stderr).trim()))
     }
 }
 
@@ -40,7 +41,7 @@ impl Network {
         prerequisite::program("nft")?;
 
         // A reserved port is unique among all running tests, so it can number a /29 subnet of 198.18.0.0/15 (RFC 2544).
-        assert!(count <= 5, "a /29 subnet has room for the bridge and five servers");
+        assert!(count <= 5, "a /29 subnet fits the bridge and at most five servers");
         let port = crate::port::reserve().port();
         let prefix = format!("hx{:x}n{port:x}", std::process::id() % 0x1_0000);
         let subnet = format!("198.{}.{}", 18 + (port >> 13) % 2, (port >> 5) % 256);
@@ -49,7 +50,7 @@ impl Network {
             bridge: format!("{prefix}b"),
             namespaces: (0..count).map(|index| format!("{prefix}s{index}")).collect(),
             addrs: (0..count).map(|index| format!("{subnet}.{}", first as usize + 1 + index)).collect(),
-            dir: tempfile::tempdir().expect("a temporary folder can be made"),
+            dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
         // If the setup fails partway, dropping `network` cleans up.
         prerequisite::require(
@@ -102,9 +103,9 @@ impl Network {
     pub fn attach(&self, index: usize, builder: Builder) -> Builder {
         let (namespace, addr) = (&self.namespaces[index], &self.addrs[index]);
         let secret: PathBuf = self.dir.path().join("secret");
-        std::fs::write(&secret, SECRET).expect("a file can be written");
+        std::fs::write(&secret, SECRET).expect("failed to write the cluster secret");
         std::fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600))
-            .expect("its mode can be set");
+            .expect("failed to set the secret's permissions");
         builder
             .wrapper(["ip", "netns", "exec", namespace])
             .default_peer_timeout()

@@ -13,10 +13,10 @@ pub struct ClosedPort {
 impl ClosedPort {
     /// Reserves a free port.
     pub fn reserve() -> ClosedPort {
-        let fd = socket(AddressFamily::INET, SocketType::STREAM, Some(ipproto::TCP)).expect("a socket");
-        bind(&fd, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).expect("a free port");
+        let fd = socket(AddressFamily::INET, SocketType::STREAM, Some(ipproto::TCP)).expect("failed to open a socket");
+        bind(&fd, &SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).expect("failed to bind a port");
         let addr = getsockname(&fd).ok().and_then(|addr| SocketAddr::try_from(addr).ok());
-        ClosedPort { _socket: fd, addr: addr.expect("a bound socket has an address") }
+        ClosedPort { _socket: fd, addr: addr.expect("failed to get the local address") }
     }
 
     pub fn addr(&self) -> SocketAddr {

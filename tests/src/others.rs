@@ -26,7 +26,7 @@ pub fn python(name: &str, args: &[&str]) -> Option<Program> {
 pub fn node(name: &str, args: &[&str]) -> Option<Program> {
     program("node/installed")?;
     // Node resolves modules from the working directory only for a script passed with `--eval`.
-    let source = std::fs::read_to_string(script(name)).expect("it is there");
+    let source = std::fs::read_to_string(script(name)).expect("failed to read the script");
     let mut node = program("node")?;
     node.current_dir(install_dir().join("node"))
         .args(["--input-type=module", "--eval", &source, "--"])

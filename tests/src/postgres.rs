@@ -51,7 +51,7 @@ fn require() -> Option<&'static Path> {
 /// Returns a command for a PostgreSQL program. Root is replaced with the user `nobody`, because
 /// PostgreSQL does not run as root.
 fn command(program: &str) -> Command {
-    let path = bin_dir().expect("the caller has found PostgreSQL").join(program);
+    let path = bin_dir().expect("PostgreSQL is not installed").join(program);
     if !rustix::process::geteuid().is_root() {
         return Command::new(path);
     }
@@ -61,7 +61,7 @@ fn command(program: &str) -> Command {
 }
 
 fn expect_success(output: std::io::Result<Output>) -> String {
-    let output = output.unwrap_or_else(|error| panic!("a program of PostgreSQL: {error}"));
+    let output = output.unwrap_or_else(|error| panic!("failed to run a PostgreSQL program: {error}"));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     assert!(output.status.success(), "{}\n{}", text(&output.stdout), text(&output.stderr));
     text(&output.stdout)
@@ -85,8 +85,8 @@ impl Postgres {
     /// Creates a temporary directory that the server's user can write to.
     fn create_dir() -> tempfile::TempDir {
         let dir =
-            tempfile::Builder::new().prefix("hubbub-postgres-").tempdir().expect("a folder can be made");
-        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("it is ours");
+            tempfile::Builder::new().prefix("hubbub-postgres-").tempdir().expect("failed to create a temporary directory");
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).expect("failed to set permissions");
         dir
     }
 
@@ -122,8 +122,8 @@ impl Postgres {
         shell
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
-            .stderr(fs::File::create(&log).expect("a log can be made"));
-        shell.spawn().expect("it starts")
+            .stderr(fs::File::create(&log).expect("failed to create the log file"));
+        shell.spawn().expect("failed to start PostgreSQL")
     }
 
     fn wait_ready(&self) {
@@ -174,7 +174,7 @@ impl Postgres {
 
     /// Returns a `psql` command for `database`, which is a name or a URL.
     pub fn psql(&self, database: &str) -> Command {
-        let mut psql = Command::new(bin_dir().expect("it runs").join("psql"));
+        let mut psql = Command::new(bin_dir().expect("PostgreSQL is not installed").join("psql"));
         let url = if database.contains('/') { database.to_owned() } else { self.url(database) };
         psql.args(["-d", &url, "-v", "ON_ERROR_STOP=1", "-XAtq"]);
         psql
@@ -187,9 +187,13 @@ impl Postgres {
 
     /// Executes `sql` and returns its output, or the error message.
     pub fn try_sql(&self, database: &str, sql: &str) -> Result<String, String> {
-        let output = self.psql(database).args(["-c", sql]).output().expect("psql starts");
+        let output = self.psql(database).args(["-c", sql]).output().expect("failed to run psql");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        output.status.success().then(|| text(&output.stdout)).ok_or_else(|| text(&output.stderr))
+        if output.status.success() {
+            Ok(text(&output.stdout))
+        } else {
+            Err(text(&output.stderr))
+        }
     }
 
     /// Repeats a query until it returns rows.
@@ -199,8 +203,8 @@ impl Postgres {
 
     /// Returns the postmaster process.
     pub fn process(&self) -> Process {
-        let file = fs::read_to_string(self.dir.path().join("data/postmaster.pid")).expect("it runs");
-        Process(file.lines().next().and_then(|pid| pid.parse().ok()).expect("the file begins with its pid"))
+        let file = fs::read_to_string(self.dir.path().join("data/postmaster.pid")).expect("PostgreSQL is not running");
+        Process(file.lines().next().and_then(|pid| pid.parse().ok()).expect("malformed postmaster.pid"))
     }
 
     /// Kills the server and all its child processes, to simulate a machine failure.
@@ -208,7 +212,9 @@ impl Postgres {
         let postmaster = self.process();
         // A suspended postmaster neither forks nor reaps children, so their process IDs stay valid.
         postmaster.pause();
-        postmaster.children().into_iter().chain([postmaster]).for_each(|process| process.signal(Signal::KILL));
+        for process in postmaster.children().into_iter().chain([postmaster]) {
+            process.signal(Signal::KILL);
+        }
         self.wait_exit();
     }
 
@@ -226,7 +232,9 @@ impl Postgres {
 
     /// Waits for the server to exit, preserving its files.
     fn wait_exit(&mut self) {
-        let _ = self.child.stdin.take().map(|mut shell| shell.write_all(b"keep\n"));
+        if let Some(mut stdin) = self.child.stdin.take() {
+            let _ = stdin.write_all(b"keep\n");
+        }
         let _ = self.child.wait();
     }
 

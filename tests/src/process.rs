@@ -12,15 +12,15 @@ pub struct Process(pub u32);
 impl Process {
     /// Sends a signal. Panics on failure.
     pub fn signal(self, signal: Signal) {
-        let pid = i32::try_from(self.0).ok().and_then(Pid::from_raw).expect("pids are small and not 0");
-        kill_process(pid, signal).unwrap_or_else(|e| panic!("{signal:?} to {}: {e}", self.0));
+        let pid = i32::try_from(self.0).ok().and_then(Pid::from_raw).expect("invalid process ID");
+        kill_process(pid, signal).unwrap_or_else(|e| panic!("failed to send {signal:?} to {}: {e}", self.0));
     }
 
     /// Suspends the process with `SIGSTOP`. Its sockets stay open.
     pub fn pause(self) {
         self.signal(Signal::STOP);
         // The kernel stops threads one by one, so some may still run after the signal is sent.
-        wait::until("all threads to stand still", || {
+        wait::until("all threads to stop", || {
             let tasks = std::fs::read_dir(self.proc_path("task")).ok()?;
             let stats = tasks.flatten().map(|task| std::fs::read_to_string(task.path().join("stat")));
             let is_stopped = |stat: String| stat.rsplit_once(')').is_some_and(|(_, rest)| rest.starts_with(" T"));
@@ -77,7 +77,7 @@ impl Process {
     pub fn cpu_time(self) -> Duration {
         let stat = self.read("stat");
         // The name in parentheses may contain anything. utime and stime are the 12th and 13th fields after it.
-        let fields = stat.rsplit_once(')').expect("stat names the process").1;
+        let fields = stat.rsplit_once(')').expect("malformed stat file").1;
         let ticks: u64 =
             fields.split_whitespace().skip(11).take(2).map(|t| t.parse::<u64>().unwrap_or(0)).sum();
         Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
@@ -111,7 +111,7 @@ impl Process {
         let status = self.read("status");
         let line = status.lines().find_map(|l| l.strip_prefix(key));
         let number = line.and_then(|l| l.split_whitespace().next()).and_then(|n| n.parse().ok());
-        number.unwrap_or_else(|| panic!("no {key} for {}; has it ended?", self.0))
+        number.unwrap_or_else(|| panic!("no {key} for process {}; it may have exited", self.0))
     }
 }
 
@@ -122,6 +122,6 @@ pub fn raise_descriptor_limit() {
     let target = limit.maximum.unwrap_or(1 << 16).min(1 << 16);
     if limit.current.is_some_and(|current| current < target) {
         setrlimit(Resource::Nofile, Rlimit { current: Some(target), maximum: limit.maximum })
-            .expect("the soft limit can be raised");
+            .expect("failed to raise the descriptor limit");
     }
 }

@@ -45,8 +45,8 @@ impl Program {
         let name = format!("{command:?}");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap_or_else(|e| panic!("starting {name}: {e}"));
-        let stdout = child.stdout.take().expect("its output is a pipe");
-        let stderr = child.stderr.take().expect("its error output is a pipe");
+        let stdout = child.stdout.take().expect("stdout is not piped");
+        let stderr = child.stderr.take().expect("stderr is not piped");
         Program { child, name, stdout_lines: spawn_line_reader(stdout), stderr_lines: spawn_line_reader(stderr), stderr_seen: String::new() }
     }
 
@@ -56,7 +56,7 @@ impl Program {
 
     /// Takes the standard input. Dropping the handle closes it.
     pub fn stdin(&mut self) -> ChildStdin {
-        self.child.stdin.take().expect("the input is taken once")
+        self.child.stdin.take().expect("stdin was already taken")
     }
 
     /// Writes `text` to the standard input and closes it.
@@ -71,7 +71,7 @@ impl Program {
         match self.stdout_lines.recv_timeout(wait::DEFAULT_TIMEOUT) {
             Ok(line) => Some(line.trim_end_matches('\n').to_owned()),
             Err(RecvTimeoutError::Disconnected) => None,
-            Err(RecvTimeoutError::Timeout) => panic!("{} wrote nothing more in time", self.name),
+            Err(RecvTimeoutError::Timeout) => panic!("timed out waiting for output from {}", self.name),
         }
     }
 
@@ -82,7 +82,7 @@ impl Program {
 
     /// Reads a line of standard output. Panics at the end of the output.
     pub fn expect_line(&mut self) -> String {
-        self.line().unwrap_or_else(|| panic!("{} ended before the next line", self.name))
+        self.line().unwrap_or_else(|| panic!("expected a line, but {} closed its output", self.name))
     }
 
     /// Waits for a line of standard error that contains `needle`, and returns it.
@@ -96,7 +96,7 @@ impl Program {
                         return line;
                     }
                 }
-                Err(e) => panic!("{} did not write {needle:?} ({e}), but {:?}", self.name, self.stderr_seen),
+                Err(e) => panic!("{} did not write {needle:?} ({e}); stderr: {:?}", self.name, self.stderr_seen),
             }
         }
     }
@@ -124,11 +124,11 @@ impl Program {
                 Err(RecvTimeoutError::Disconnected) => break,
                 Err(RecvTimeoutError::Timeout) => {
                     let _ = self.child.kill();
-                    panic!("{} has not ended; it wrote {stdout:?}", self.name);
+                    panic!("{} did not exit; stdout: {stdout:?}", self.name);
                 }
             }
         }
-        wait::until("the end of a program", || self.child.try_wait().expect("a child can be waited for"))
+        wait::until("the program to exit", || self.child.try_wait().expect("failed to poll the program"))
     }
 }
 
@@ -151,7 +151,7 @@ impl Finished {
     #[track_caller]
     pub fn failed(&self, code: i32) -> &str {
         assert_eq!(self.code, Some(code), "{self:?}");
-        assert!(!self.stderr.trim().is_empty(), "it failed without an error message: {self:?}");
+        assert!(!self.stderr.trim().is_empty(), "program failed without an error message: {self:?}");
         &self.stderr
     }
 

@@ -48,7 +48,7 @@ impl Socket {
     }
 
     pub fn local_addr(&self) -> SocketAddr {
-        self.stream.local_addr().expect("a connected socket has an address")
+        self.stream.local_addr().expect("failed to get the local address")
     }
 
     /// Writes all bytes. Panics on failure.
@@ -63,7 +63,7 @@ impl Socket {
 
     /// Shuts down the write half of the connection.
     pub fn shutdown_write(&mut self) {
-        self.stream.shutdown(Shutdown::Write).unwrap_or_else(|e| panic!("closing one direction: {e}"));
+        self.stream.shutdown(Shutdown::Write).unwrap_or_else(|e| panic!("shutting down the write half: {e}"));
     }
 
     /// Reads a line and strips the line feed. Returns `None` at the end of the stream.
@@ -80,7 +80,7 @@ impl Socket {
                 return Some(Some(utf8(line)));
             }
             if self.eof {
-                assert!(self.unread().is_empty(), "the stream ended within a line: {:?}", self.preview());
+                assert!(self.unread().is_empty(), "stream ended in the middle of a line: {:?}", self.preview());
                 return Some(None);
             }
             if !self.fill(deadline) {
@@ -110,7 +110,7 @@ impl Socket {
 
     /// Reads a line. Panics at the end of the stream.
     pub fn expect_line(&mut self) -> String {
-        self.line().expect("the hub closed the connection; expected a line")
+        self.line().expect("expected a line, but the connection closed")
     }
 
     /// Reads a frame and returns its body, or `None` at the end of the stream.
@@ -124,13 +124,13 @@ impl Socket {
         loop {
             if let Some(prefix) = self.unread().first_chunk::<4>() {
                 let length = u32::from_be_bytes(*prefix) as usize;
-                assert!(length < 64 << 20, "the hub announced a frame of {length} bytes: {:?}", self.preview());
+                assert!(length < 64 << 20, "implausible frame length {length}: {:?}", self.preview());
                 if self.unread().len() >= 4 + length {
                     return Some(Some(self.consume(4 + length).split_off(4)));
                 }
             }
             if self.eof {
-                assert!(self.unread().is_empty(), "the stream ended within a frame: {:?}", self.preview());
+                assert!(self.unread().is_empty(), "stream ended in the middle of a frame: {:?}", self.preview());
                 return Some(None);
             }
             if !self.fill(deadline) {
@@ -169,14 +169,14 @@ impl Socket {
     /// Closes the connection with a TCP reset.
     pub fn reset(self) {
         rustix::net::sockopt::set_socket_linger(&self.stream, Some(Duration::ZERO))
-            .expect("SO_LINGER can be set");
+            .expect("failed to set SO_LINGER");
     }
 
     /// Shrinks the receive buffer, so that backpressure reaches the hub soon after the test stops
     /// reading.
     pub fn shrink_receive_buffer(&self) {
         rustix::net::sockopt::set_socket_recv_buffer_size(&self.stream, 32 << 10)
-            .expect("SO_RCVBUF can be set");
+            .expect("failed to set SO_RCVBUF");
     }
 
     /// Decodes all further input as a chunked HTTP body. The final chunk counts as the end of the
@@ -194,9 +194,9 @@ impl Socket {
         let mut rest = encoded.as_slice();
         while let Some(start) = rest.iter().position(|byte| *byte == b'\n').map(|end| end + 1) {
             let size =
-                usize::from_str_radix(utf8(rest[..start].to_vec()).trim(), 16).expect("the size of a chunk");
+                usize::from_str_radix(utf8(rest[..start].to_vec()).trim(), 16).expect("invalid chunk size");
             let Some(chunk) = rest.get(start..start + size + 2) else { break };
-            self.buffer.extend_from_slice(chunk.strip_suffix(b"\r\n").expect("the end of a chunk"));
+            self.buffer.extend_from_slice(chunk.strip_suffix(b"\r\n").expect("chunk does not end with CRLF"));
             self.eof |= size == 0;
             rest = &rest[start + chunk.len()..];
         }
@@ -224,7 +224,7 @@ impl Socket {
         if remaining.is_zero() {
             return false;
         }
-        self.stream.set_read_timeout(Some(remaining)).expect("a time limit above zero can be set");
+        self.stream.set_read_timeout(Some(remaining)).expect("failed to set the read timeout");
         let mut scratch = [0; 64 << 10];
         match self.stream.read(&mut scratch) {
             Ok(0) => self.eof = true,
@@ -241,7 +241,7 @@ impl Socket {
     }
 
     fn timed_out<T>(&self, expected: &str) -> T {
-        panic!("waited {:?} for {expected}; unread is {:?}", self.timeout, self.preview())
+        panic!("waited {:?} for {expected}; unread input: {:?}", self.timeout, self.preview())
     }
 }
 

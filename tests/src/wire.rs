@@ -60,7 +60,7 @@ impl Codec for TextCodec {
             } else if line.starts_with("* welcome to ") && line.contains(", a Hubbub hub (") {
                 // Skip the greeting, which follows the first reply.
             } else {
-                assert!(self.rows.is_empty(), "{line:?} came between the rows of a list");
+                assert!(self.rows.is_empty(), "{line:?} interrupted the rows of a reply");
                 let is_event = line.starts_with(['[', '<', '*']) || line.starts_with("request ");
                 assert!(is_event, "not a line of the text encoding: {line:?}");
                 return Some(Some(Received::Event(line, Value::Null)));
@@ -114,7 +114,7 @@ impl Codec for FrameCodec {
 
 /// Prefixes `body` with its length.
 pub fn frame(body: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(body.len()).expect("a test's frame is short");
+    let length = u32::try_from(body.len()).expect("frame is too long");
     [&length.to_be_bytes(), body].concat()
 }
 
@@ -244,7 +244,7 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
         "ping" => Reply::Pong(deserialize(ok)),
         "stats" => Reply::Stats(Box::new(deserialize(ok))),
         _ => {
-            assert_eq!(ok, &json!({}), "the reply to {op:?} has a shape that no test knows");
+            assert_eq!(ok, &json!({}), "unexpected reply shape for {op:?}");
             Reply::Done(reply::Done { summary: String::new() })
         }
     };
@@ -289,13 +289,13 @@ fn render_event(event: &event::Event) -> String {
         event::Event::Notice(n) => text::push_notice(&n.message, &mut out),
         event::Event::Closing(c) => text::push_closing(&c.error, &mut out),
         event::Event::Ping => text::push_notice("ping", &mut out),
-        event::Event::Unknown(name) => panic!("an event that the tests do not know: {name}"),
+        event::Event::Unknown(name) => panic!("unknown event: {name}"),
     }
     to_lines(out).remove(0)
 }
 
 fn to_lines(bytes: Vec<u8>) -> Vec<String> {
-    String::from_utf8(bytes).expect("text is UTF-8").lines().map(str::to_owned).collect()
+    String::from_utf8(bytes).expect("invalid UTF-8").lines().map(str::to_owned).collect()
 }
 
 /// Collects the rows of the form `key: value` into a map.

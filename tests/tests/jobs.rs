@@ -42,7 +42,7 @@ fn process_remaining(client: &mut Client, done: &mut BTreeSet<String>) {
     while done.len() < JOBS {
         let job = client.message();
         ack(client, &job);
-        assert!(done.insert(data(&job)), "done twice: {job:?}");
+        assert!(done.insert(data(&job)), "job delivered twice: {job:?}");
     }
 }
 
@@ -59,7 +59,7 @@ fn publish_jobs(hubs: &[Hub]) -> BTreeSet<String> {
 /// Waits until the group has no waiting or in-flight jobs.
 fn wait_idle(hub: &Hub) {
     let mut client = hub.client(Encoding::Json);
-    wait::until("the group to be done", || {
+    wait::until("the group to become idle", || {
         let groups = client.call("groups").json()["groups"].clone();
         (groups[0]["waiting"] == 0 && groups[0]["in_flight"] == 0).then_some(())
     });
@@ -85,7 +85,7 @@ fn check_redelivery_after_disconnect(servers: usize) {
         if data(&job) == unacked {
             attempts = job.get("attempt").as_u64().unwrap();
         }
-        assert!(done.insert(data(&job)), "done twice: {job:?}");
+        assert!(done.insert(data(&job)), "job delivered twice: {job:?}");
         ack(&mut second, &job);
     }
     assert_eq!((done, attempts), (published, 2));

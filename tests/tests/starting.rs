@@ -55,8 +55,8 @@ impl User {
         // Spawn every server before waiting for the first.
         let started: Vec<_> = started.collect();
         let wait = |(mut server, ready): (Server, PathBuf)| {
-            server.ready = wait::until("a server", || {
-                assert!(server.child.try_wait().unwrap().is_none(), "it ended: {}", server.log());
+            server.ready = wait::until("the server to be ready", || {
+                assert!(server.child.try_wait().unwrap().is_none(), "server exited: {}", server.log());
                 serde_json::from_str(&std::fs::read_to_string(&ready).ok()?).ok()
             });
             server
@@ -117,7 +117,7 @@ impl Server {
     }
 
     fn wait_for_exit(&mut self) -> Option<i32> {
-        wait::until("its end", || self.child.try_wait().unwrap()).code()
+        wait::until("the server to exit", || self.child.try_wait().unwrap()).code()
     }
 
     fn kill(&mut self) {
@@ -149,7 +149,7 @@ fn registered_servers(user: &User) -> usize {
 /// Re-runs the current test in a network namespace, where the default ports are free. Returns
 /// `Some` only in the child process.
 fn isolated() -> Option<()> {
-    const CHILD: &str = "STARTING_ISOLATED";
+    const CHILD: &str = "STARTUP_ISOLATED";
     if std::env::var_os(CHILD).is_some() {
         return Some(());
     }
@@ -173,16 +173,16 @@ fn second_server_gets_own_name_ports_and_directory() {
     assert_eq!(second.name(), format!("{}-2", first.name()));
     let ports = |server: &Server| (server.addr("client_addr").port(), server.addr("peer_addr").port());
     assert_eq!((ports(&first), ports(&second)), ((7411, 7412), (7413, 7414)));
-    let log = second.wait_for_log("the usual port for other servers is");
+    let log = second.wait_for_log("default port for other servers is");
     let pid = first.pid().to_string();
     for (message, detail) in [
-        ("the host's name is taken", &*pid),
-        ("the usual port for clients is", &*ports(&second).0.to_string()),
-        ("the usual port for other servers is", &*ports(&second).1.to_string()),
+        ("default name is in use", &*pid),
+        ("default port for clients is", &*ports(&second).0.to_string()),
+        ("default port for other servers is", &*ports(&second).1.to_string()),
     ] {
         assert!(log.lines().any(|line| line.contains(message) && line.contains(detail)), "{message} {detail}: {log}");
     }
-    assert!(!first.log().contains("the host's name is taken"));
+    assert!(!first.log().contains("default name is in use"));
 
     let token = |dir: PathBuf| std::fs::read_to_string(dir.join("operator.token")).unwrap();
     assert_ne!(token(user.data_dir()), token(user.data_dir().join(second.name())));
@@ -204,12 +204,12 @@ fn busy_port_is_skipped_unless_explicitly_configured() {
     let udp = std::net::UdpSocket::bind("127.0.0.1:7412").unwrap();
     let server = user.start(&[]);
     assert_eq!((server.addr("client_addr").port(), server.addr("peer_addr").port()), (7413, 7414));
-    server.wait_for_log("taken by another program");
+    server.wait_for_log("in use by another program");
     let (code, _, stderr) = user.run(&["--listen", "127.0.0.1:7411", "--name", "beta"]);
     assert!(code == Some(1) && stderr.contains("127.0.0.1:7411"), "{stderr}");
     let (code, _, stderr) = user.run(&["--peer-listen", "127.0.0.1:7412", "--name", "beta"]);
     assert!(code == Some(1) && stderr.contains("other servers on 127.0.0.1:7412"), "{stderr}");
-    assert_eq!(registered_servers(&user), 1, "who did not start is not found");
+    assert_eq!(registered_servers(&user), 1, "servers that failed to start must not be registered");
     drop((client, udp));
 }
 
@@ -237,7 +237,7 @@ fn explicit_name_must_be_unique_within_cluster() {
     for expected in [alpha.pid().to_string(), alpha.addr("client_addr").to_string(), "--name".into()] {
         assert!(stderr.contains(&expected), "no {expected} in {stderr}");
     }
-    assert!(user.data_dir().join("alpha/operator.token").exists(), "a given name has a folder of its own");
+    assert!(user.data_dir().join("alpha/operator.token").exists(), "a named server has its own data directory");
     // Servers of different clusters may share a name.
     let other = user.start_on_free_ports(&["--name", "alpha", "--cluster", "blue", "--data-dir", "blue"]);
     assert_eq!(other.name(), "alpha");
@@ -250,10 +250,10 @@ fn name_of_killed_server_is_reused() {
     let name = first.name().to_owned();
     let _second = user.start_on_free_ports(&[]);
     first.kill();
-    assert_eq!(registered_servers(&user), 2, "nobody took its file away yet");
+    assert_eq!(registered_servers(&user), 2, "the stale file should still exist");
     let restarted = user.start_on_free_ports(&[]);
     assert_eq!(restarted.name(), name);
-    assert_eq!(registered_servers(&user), 2, "the stale file was swept");
+    assert_eq!(registered_servers(&user), 2, "the stale file should have been removed");
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn single_server_is_found_with_custom_data_directory() {
     assert!(code == Some(0) && text.contains(&server.pid().to_string()), "{text}");
     assert_eq!(server.wait_for_exit(), Some(0));
     assert_eq!(user.run(&["status"]).0, Some(1));
-    assert_eq!(registered_servers(&user), 0, "it went from the run folder");
+    assert_eq!(registered_servers(&user), 0, "the server should have unregistered");
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn shutdown_lists_remaining_servers_or_stops_whole_cluster() {
     assert_eq!(user.run(&["shutdown", "--all", "--cluster", "red"]).0, Some(1));
 
     let (code, text, _) = user.run(&["shutdown"]);
-    let remaining = format!(": {}, {}; `shutdown --all`", servers[1].name(), servers[2].name());
+    let remaining = format!(": {}, {}; use `shutdown --all`", servers[1].name(), servers[2].name());
     assert!(code == Some(0) && text.contains(&remaining), "{text}");
     assert_eq!(servers[0].wait_for_exit(), Some(0));
     let (code, _, error) = user.run(&["shutdown", "--all"]);
@@ -337,8 +337,8 @@ fn world_writable_runtime_directory_is_rejected() {
     std::fs::set_permissions(&run_dir, std::fs::Permissions::from_mode(0o777)).unwrap();
     let (code, _, stderr) = user.run(&FREE_PORTS);
     assert_eq!(code, Some(1), "{stderr}");
-    assert!(stderr.contains("can be written by other users") && stderr.contains("--run-dir"), "{stderr}");
-    assert!(!user.data_dir().exists(), "nothing was made");
+    assert!(stderr.contains("is writable by other users") && stderr.contains("--run-dir"), "{stderr}");
+    assert!(!user.data_dir().exists(), "the data directory should not have been created");
 }
 
 #[test]
@@ -421,9 +421,9 @@ fn until_stdin_ends_stops_server_on_eof() {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     wait::until("the ready file", || ready.exists().then_some(()));
-    stdin.write_all(b"what it brings is not read\n").unwrap();
+    stdin.write_all(b"this input is ignored\n").unwrap();
     assert_eq!(user.run(&["status"]).0, Some(0));
     assert!(child.try_wait().unwrap().is_none());
     drop(stdin);
-    assert_eq!(wait::until("its end", || child.try_wait().unwrap()).code(), Some(0));
+    assert_eq!(wait::until("the server to exit", || child.try_wait().unwrap()).code(), Some(0));
 }

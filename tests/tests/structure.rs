@@ -45,7 +45,9 @@ fn source_files(root: &Path) -> BTreeMap<PathBuf, SourceFile> {
             let name = entry.file_name().unwrap().to_string_lossy().into_owned();
             if entry.is_dir() {
                 let is_other_crate = entry.join("main.rs").exists() || name == "bin" || name == "tests";
-                pending.extend((!is_other_crate).then_some(entry));
+                if !is_other_crate {
+                    pending.push(entry);
+                }
             } else if name.ends_with(".rs") && !name.ends_with("tests.rs") {
                 files.insert(entry.clone(), parse_file(root, &entry));
             }
@@ -199,13 +201,13 @@ fn import_cycles_are_small() {
             }
         }
         let largest = cycles.iter().map(BTreeSet::len).max().unwrap_or_default();
-        println!("{name}: {} files, the largest circle has {largest}", files.len());
+        println!("{name}: {} files, {largest} in the largest import cycle", files.len());
         oversized.extend(cycles.into_iter().filter(|cycle| cycle.len() > MAX_CYCLE_SIZE).map(|cycle| {
             let files = cycle.iter().map(|file| file.strip_prefix(workspace_root()).unwrap().display().to_string());
             format!("{} files: {}", cycle.len(), files.collect::<Vec<_>>().join(" "))
         }));
     }
-    assert!(oversized.is_empty(), "at most {MAX_CYCLE_SIZE} files may import each other:\n{}", oversized.join("\n"));
+    assert!(oversized.is_empty(), "import cycles with more than {MAX_CYCLE_SIZE} files:\n{}", oversized.join("\n"));
 }
 
 #[test]
@@ -215,7 +217,7 @@ fn server_modules_follow_layering_rules() {
     for (module, allowed) in ALLOWED_IMPORTS {
         let module_files = files.iter().filter(|(_, file)| file.module.first().is_some_and(|first| first == module));
         let module_files: Vec<_> = module_files.collect();
-        assert!(!module_files.is_empty(), "there is no part {module}");
+        assert!(!module_files.is_empty(), "no such module: {module}");
         for (path, file) in module_files {
             for imported in file.paths.iter().filter_map(|path| path.first()) {
                 let is_layered = ALLOWED_IMPORTS.iter().any(|(module, _)| module == imported) || imported == "app";
@@ -283,7 +285,7 @@ fn hub_crate_has_no_io_or_runtime() {
         let text = text.split("#[cfg(test)]\nmod ").next().unwrap();
         for forbidden in ["std::fs", "TcpStream", "UdpSocket", "std::thread::", "async fn", "SystemTime::now()"] {
             let is_clock = forbidden == "SystemTime::now()" && path.ends_with("time.rs");
-            assert!(!text.contains(forbidden) || is_clock, "{} has {forbidden}", path.display());
+            assert!(!text.contains(forbidden) || is_clock, "{} uses {forbidden}", path.display());
         }
     }
 }

@@ -21,13 +21,13 @@ const RESET_SIGHUP: [&str; 2] = ["env", "--default-signal=HUP"];
 
 #[test]
 fn server_sends_readiness_status_and_watchdog_notifications() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     let path = dir.path().join("notify");
-    let socket = UnixDatagram::bind(&path).expect("a socket");
-    socket.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("a time limit");
+    let socket = UnixDatagram::bind(&path).expect("failed to bind the socket");
+    socket.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("failed to set the read timeout");
     let start = Instant::now();
     let wait_for = |expected: &str| loop {
-        assert!(start.elapsed() < wait::DEFAULT_TIMEOUT, "the server has not said {expected}");
+        assert!(start.elapsed() < wait::DEFAULT_TIMEOUT, "timed out waiting for {expected}");
         let mut bytes = [0; 4096];
         let length = socket.recv(&mut bytes).unwrap_or_else(|error| panic!("{expected}: {error}"));
         let notification = String::from_utf8_lossy(&bytes[..length]).into_owned();
@@ -50,31 +50,32 @@ fn server_sends_readiness_status_and_watchdog_notifications() {
 
 #[test]
 fn socket_activation_accepts_connections_across_restart() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let addr = listener.local_addr().expect("an address");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
+    let addr = listener.local_addr().expect("no local address");
     let builder = hub::builder().wrapper(SOCKET_ACTIVATION);
     let start = || -> Child {
         let mut command = builder.command();
         command.args(["--listen", &addr.to_string(), "--peer-listen", "127.0.0.1:0", "--store=memory"]);
         command.args(["--data-dir", "data", "--run-dir", "run"]);
-        command.stdin(OwnedFd::from(listener.try_clone().expect("a copy"))).spawn().expect("a server")
+        let socket = listener.try_clone().expect("failed to clone the socket");
+        command.stdin(OwnedFd::from(socket)).spawn().expect("failed to start the server")
     };
     for _ in 0..2 {
         // Connect before the server starts.
-        let mut client = TcpStream::connect(addr).expect("a connection");
-        client.write_all(b"ping\n").expect("room");
+        let mut client = TcpStream::connect(addr).expect("failed to connect");
+        client.write_all(b"ping\n").expect("failed to write");
         let mut server = start();
         let mut line = String::new();
-        BufReader::new(client).read_line(&mut line).expect("a line");
+        BufReader::new(client).read_line(&mut line).expect("failed to read");
         assert!(line.starts_with("ok pong"), "{line:?}");
         hubbub_tests::process::Process(server.id()).signal(Signal::TERM);
-        assert!(server.wait().expect("a child").success());
+        assert!(server.wait().expect("failed to wait for the server").success());
     }
 }
 
 #[test]
 fn inherited_socket_without_matching_option_is_error() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind");
     let builder = hub::builder().wrapper(SOCKET_ACTIVATION);
     let mut command = builder.command();
     command.args([
@@ -87,25 +88,25 @@ fn inherited_socket_without_matching_option_is_error() {
         "--run-dir",
         "run",
     ]);
-    let status = command.stdin(OwnedFd::from(listener)).status().expect("a server");
+    let status = command.stdin(OwnedFd::from(listener)).status().expect("failed to run the server");
     assert_eq!(status.code(), Some(1));
-    let stderr = std::fs::read_to_string(builder.dir().join("stderr")).expect("its errors");
-    assert!(stderr.contains("no option has that address"), "{stderr}");
+    let stderr = std::fs::read_to_string(builder.dir().join("stderr")).expect("failed to read stderr");
+    assert!(stderr.contains("no option uses that address"), "{stderr}");
 }
 
 #[test]
 fn reload_applies_log_level_and_reports_restart_only_options() {
     let builder = hub::builder().wrapper(RESET_SIGHUP);
     let config = builder.dir().join("hubbubd.toml");
-    let write = |text: &str| std::fs::write(&config, text).expect("a file");
+    let write = |text: &str| std::fs::write(&config, text).expect("failed to write the configuration");
     write("log-level = 'error'");
     let hub = builder.args(["--config", &config.display().to_string()]).start();
     let wait_for_log = |expected: &str| wait::until(expected, || hub.log().contains(expected).then_some(()));
     write("log-level = 'info'\nmax-clients = 99");
     hub.process().signal(Signal::HUP);
-    wait_for_log("changes of these options need a restart: max-clients");
+    wait_for_log("restart required to apply these options: max-clients");
     write("max-clients = 'many'");
     hub.process().signal(Signal::HUP);
-    wait_for_log("the old configuration stays in use");
+    wait_for_log("keeping the previous configuration");
     hub.client(Encoding::Text).call("ping").ok();
 }

@@ -327,8 +327,8 @@ fn cluster_does_not_start_empty_after_default_cluster_upgrade() {
         builder.args(["--cluster", cluster])
     };
     let assert_start_fails = || {
-        let log = unnamed("blue").try_start().err().expect("the start is refused");
-        assert!(log.contains("may have the data and accounts of this cluster"), "{log}");
+        let log = unnamed("blue").try_start().err().expect("startup should fail");
+        assert!(log.contains("may contain this cluster's data and accounts"), "{log}");
     };
 
     // While the default cluster's server runs, the other server is assigned a different data

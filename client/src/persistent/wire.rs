@@ -82,7 +82,7 @@ impl Framed {
         let describe = |error: std::io::Error| format!("the connection failed: {error}");
         while self.written < self.out.len() {
             match self.stream.write(&self.out[self.written..]).await {
-                Ok(0) => return Err("the connection does not accept more data".to_owned()),
+                Ok(0) => return Err("the connection no longer accepts data".to_owned()),
                 Ok(count) => self.written += count,
                 // Prefer an error response that the server sent before closing, skipping the
                 // responses to earlier requests.
@@ -116,8 +116,7 @@ impl Framed {
             if let Some(length) = unread.first_chunk::<4>() {
                 let length = u32::from_be_bytes(*length) as usize;
                 if length > MAX_FRAME {
-                    let what = "the server did not send a frame of this protocol";
-                    return Err(format!("{what}: it would have {length} bytes"));
+                    return Err(format!("invalid frame from the server: it announces {length} bytes"));
                 }
                 frame_len += length;
                 if unread.len() >= frame_len {
@@ -166,11 +165,10 @@ impl Framed {
             Dialect::Pickle => response_class(&self.module_prefix, &name_to_stem(name).unwrap_or_default()),
         };
         if message.type_name != expected {
-            let reason = match message.is_close() && name != CLOSE {
-                true => {
-                    "the server closed the connection: it stops, or nothing was asked for too long".into()
-                }
-                false => format!("{} came in place of {expected}", quote(&message.type_name)),
+            let reason = if message.is_close() && name != CLOSE {
+                "the server closed the connection: it is shutting down, or the connection was idle".into()
+            } else {
+                format!("expected {expected}, got {}", quote(&message.type_name))
             };
             self.failure = Some(reason.clone());
             return Err(Error::disconnected(reason));
@@ -179,7 +177,7 @@ impl Framed {
             // Other server implementations may add members after the data.
             let reparsed = Message::parse(text, self.dialect).ok();
             let data = reparsed.and_then(|message| serde_json::from_str(&message.payload()).ok());
-            data.ok_or_else(|| Error::bad_reply(format!("the answer of {name}: {error}")))
+            data.ok_or_else(|| Error::bad_reply(format!("response to {name}: {error}")))
         })
     }
 }

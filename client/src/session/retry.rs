@@ -139,7 +139,8 @@ impl Session {
         });
         for resend in self.pending.values_mut().filter_map(|pending| pending.resend.as_mut()) {
             if is_due(resend) {
-                (resend.is_rejected, resend.is_resent) = (false, true);
+                resend.is_rejected = false;
+                resend.is_resent = true;
             }
         }
         true
@@ -171,7 +172,9 @@ impl Session {
             }
             visit(resend.op, &resend.line);
         }
-        unconfirmed.for_each(|(_, line)| visit(Op::Publish, line));
+        for (_, line) in unconfirmed {
+            visit(Op::Publish, line);
+        }
     }
 
     /// Returns the error that a command is being retried for, or `None` while an attempt is in

@@ -56,7 +56,8 @@ fn text(lines: &[u8]) -> &str {
 #[test]
 fn reply_reaches_only_its_caller() {
     let (mut session, mut events) = session();
-    let ((first, mut first_reply), (second, mut second_reply)) = (oneshot::channel(), oneshot::channel());
+    let (first, mut first_reply) = oneshot::channel();
+    let (second, mut second_reply) = oneshot::channel();
     session.add_pending(1, first, CommandKind::Other, None);
     session.add_pending(2, second, CommandKind::Other, None);
     feed(&mut session, &[r#"{"re":2,"ok":{}}"#, r#"{"re":9,"ok":{}}"#, r#"{"re":"x","ok":{}}"#]);
@@ -106,7 +107,7 @@ fn failed_restore_ends_subscription_but_not_session() {
     assert!(effects.restored);
     assert_eq!(text(&effects.lines), "{\"op\":\"unsubscribe\",\"channels\":[\"ops\"],\"id\":2}\n");
     assert!(matches!(ops.collect::<Vec<_>>().now_or_never().unwrap()[..], [Delivery::Disconnected]));
-    assert_eq!(received(&mut events), ["Disconnected", "Notice", "Refused"]);
+    assert_eq!(received(&mut events), ["Disconnected", "Notice", "Rejected"]);
 }
 
 #[test]
@@ -141,7 +142,7 @@ fn handles_closing_heartbeats_and_errors_without_id() {
     assert_eq!((closing.retry_ms, closing.alternate_servers), (7, vec!["b:1".to_owned()]));
     assert_eq!(session.take_unacked_error().unwrap().message, "first");
     assert!(session.take_unacked_error().is_none());
-    assert_eq!(received(&mut events), ["Refused", "Refused", "Closing"]);
+    assert_eq!(received(&mut events), ["Rejected", "Rejected", "Closing"]);
 }
 
 #[test]
@@ -208,7 +209,7 @@ fn retry_round_resends_outstanding_publishes_in_order() {
     let unconfirmed = VecDeque::from([UnackedSegment::new(2, b"{\"n\":3}\n")]);
     let round = r#"{"n":1,"id":2,"resume":true} {"id":1} {"n":2,"id":3} {"n":3} "#;
     assert_eq!(retry_round(&mut session, &unconfirmed).unwrap(), round);
-    assert_eq!(retry_round(&mut session, &unconfirmed).unwrap(), "", "the round is unanswered");
+    assert_eq!(retry_round(&mut session, &unconfirmed).unwrap(), "", "the round is still in flight");
 
     let effects = feed(&mut session, &[r#"{"re":2,"ok":{}}"#, r#"{"re":1,"ok":{}}"#, r#"{"re":3,"ok":{}}"#]);
     assert_eq!((effects.released_bytes, retry_round(&mut session, &unconfirmed)), (16, None));
@@ -242,7 +243,7 @@ fn unacked_publish_times_out_with_accumulated_errors() {
     feed(&mut session, &[&format!(r#"{{"re":1,{STORAGE}}}"#)]);
     assert_eq!(session.expire(timeout, now + timeout), 8);
     assert_eq!(session.take_unacked_error().unwrap().message, "maybe stored; then: down");
-    assert_eq!(received(&mut events), ["Refused"]);
+    assert_eq!(received(&mut events), ["Rejected"]);
 }
 
 #[test]
@@ -260,8 +261,8 @@ fn subscribe_completes_on_first_replayed_message() {
     session.cancel_pending(1);
     assert!(matches!(ops.next().now_or_never(), Some(Some(Delivery::Message(_)))));
     feed(&mut session, &[r#"{"re":1,"error":{"code":"storage","message":"the disk fails"}}"#]);
-    assert!(ops.next().now_or_never().unwrap().is_none(), "it has ended");
-    assert_eq!(received(&mut events), ["Refused"]);
+    assert!(ops.next().now_or_never().unwrap().is_none(), "the subscription has ended");
+    assert_eq!(received(&mut events), ["Rejected"]);
 }
 
 #[test]

@@ -64,14 +64,14 @@ fn subscriber_reports_lost_messages() {
     for (seq, word) in [(1, "one"), (4, "four"), (5, "five")] {
         hub.deliver("beta-1", seq, "test", &format!("{word:?}"));
     }
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().expect("hubbub exits");
     let report = report(&output, 1);
     assert_eq!(report["subscribers"]["messages"], 3, "{report}");
     assert_eq!(report["subscribers"]["bytes"], 11, "{report}");
     assert_eq!((&report["lost"], &report["gaps"]), (&2.into(), &2.into()), "{report}");
     stderr_text.clear();
     stderr.read_to_string(&mut stderr_text).expect("UTF-8");
-    assert_eq!(stderr_text, "hubbub: of 5 messages 2 did not arrive\n");
+    assert_eq!(stderr_text, "hubbub: of 5 messages, 2 did not arrive\n");
 }
 
 #[test]

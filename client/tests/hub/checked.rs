@@ -26,7 +26,7 @@ fn invalid_commands_fail_with_hub_error_codes() {
         assert!(matches!(client.subscribe(none).await, Err(Error::BadArgument(_))));
         let raw_subscribe = client.command::<serde_json::Value>("join", json!({"channel": "ops"})).await;
         assert!(matches!(raw_subscribe, Err(Error::BadArgument(message)) if message.contains("Client::subscribe")));
-        client.flush().await.expect("the connection is still good");
+        client.flush().await.expect("the connection is still usable");
     });
 }
 

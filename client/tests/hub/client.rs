@@ -21,7 +21,7 @@ async fn find_event<T>(
     select_event: impl Fn(Event) -> Option<T>,
 ) -> T {
     loop {
-        if let Some(found) = select_event(events.next().await.expect("the events ended")) {
+        if let Some(found) = select_event(events.next().await.expect("the event stream ended")) {
             return found;
         }
     }
@@ -112,7 +112,7 @@ fn rejected_unacked_publish_is_reported_once() {
             _ => None,
         });
         assert_eq!(code.await, Code::NotAllowed);
-        client.flush().await.expect("told once");
+        client.flush().await.expect("the error is reported only once");
     });
 }
 
@@ -198,7 +198,7 @@ fn in_flight_request_survives_reconnect_and_runs_once() {
             let (response, ()) = futures::join!(bob.request("slow", 1), interrupt);
             assert_eq!(response.unwrap().get(), r#""done""#);
         }
-        assert_eq!(hub.server.services.counts().2, 2, "each request was made once");
+        assert_eq!(hub.server.services.counts().2, 2, "each request was executed once");
     });
 }
 
@@ -311,7 +311,7 @@ fn failed_restore_ends_subscription_and_emits_error() {
             _ => None,
         });
         assert_eq!(code.await, Code::TooMany);
-        client.flush().await.expect("the rest goes on");
+        client.flush().await.expect("the client is still usable");
     });
 }
 
@@ -443,7 +443,8 @@ fn every_message_is_delivered_or_reported_across_disconnects() {
                 match ops.next().await.unwrap() {
                     Delivery::Message(message) => {
                         assert!(message.seq > last, "{} after {last}", message.seq);
-                        (arrived, last) = (arrived + 1, message.seq);
+                        arrived += 1;
+                        last = message.seq;
                         if message.data.get() == r#""last""# {
                             return (arrived, missed);
                         }

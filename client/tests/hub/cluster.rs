@@ -22,7 +22,7 @@ async fn black_hole() -> String {
 /// Waits for the next reconnect, and returns the new server's name and address.
 async fn reconnected(events: &mut (impl Stream<Item = Event> + Unpin)) -> (String, String) {
     loop {
-        if let Event::Reconnected { server, addr, .. } = events.next().await.expect("the events ended") {
+        if let Event::Reconnected { server, addr, .. } = events.next().await.expect("the event stream ended") {
             return (server, addr);
         }
     }
@@ -83,7 +83,8 @@ fn reconnect_skips_unresponsive_addresses() {
 fn unresponsive_address_does_not_hide_late_server() {
     run(async {
         let [mut alpha, beta] = ["alpha", "beta"].map(Hub::start);
-        let ((hole, transcript), late) = (mock_server(&[]).await, Relay::to(&beta).await);
+        let (hole, transcript) = mock_server(&[]).await;
+        let late = Relay::to(&beta).await;
         let configured = [alpha.addr(), &hole, late.addr()].join(",");
         let client = Options::from_servers(&configured).connect_timeout(HOUR).connect().await.unwrap();
         let mut events = client.events();
@@ -91,7 +92,7 @@ fn unresponsive_address_does_not_hide_late_server() {
         alpha.kill().await;
         wait_until(|| transcript.lock().unwrap().contains("gone")).await;
         late.set_target(Some(beta.addr()));
-        assert_eq!(reconnected(&mut events).await.0, "beta", "the first round was not spent on the black hole");
+        assert_eq!(reconnected(&mut events).await.0, "beta", "the unresponsive address must not stall the first round");
     });
 }
 
@@ -116,7 +117,7 @@ fn overloaded_server_redirects_transparently() {
         assert_eq!((alpha.total_connections(), beta.total_connections()), (1, 1));
         let events = client.events();
         client.close().await.unwrap();
-        assert!(events.collect::<Vec<_>>().await.is_empty(), "as if it had been named in the first place");
+        assert!(events.collect::<Vec<_>>().await.is_empty(), "a redirect emits no events");
     });
 }
 
@@ -192,10 +193,10 @@ fn redirects_are_followed_on_every_reconnect() {
         assert_eq!(reconnected(&mut events).await.0, "gamma");
         assert_eq!((beta.total_connections(), gamma.total_connections()), (1, 1));
         gamma.publish("ops", "1");
-        assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 1"], "one loss, one return");
+        assert_eq!(next_deliveries(&mut ops, 3).await, ["off", "on", "ops: 1"], "one disconnect and one reconnect");
         relay.set_target(Some(beta.addr()));
         gamma.kill().await;
-        assert_eq!(reconnected(&mut events).await.0, "beta", "gamma is gone: beta takes whom it would send there");
+        assert_eq!(reconnected(&mut events).await.0, "beta", "gamma is dead, so beta accepts the client after redirecting it");
         assert_eq!(beta.total_connections(), 3);
     });
 }
@@ -257,7 +258,7 @@ fn drain_migrates_session_and_reports_gaps() {
             }
         };
         assert_eq!(reconnected(&mut events).await.0, "beta");
-        assert!(start.elapsed() >= Duration::from_millis(retry_ms), "not before the hub said");
+        assert!(start.elapsed() >= Duration::from_millis(retry_ms), "the client honors the requested delay");
         assert_eq!((client.name().as_str(), beta.has_provider("add")), ("alice", true));
         beta.deliver("gamma-1", 8, "ops", "3");
         beta.deliver(&alpha.server.hub.origin, 4, "ops", "4");

@@ -31,13 +31,13 @@ fn login_is_restored_until_token_is_deleted() {
 
         hub.delete_token(&id);
         let rejection = loop {
-            match events.next().await.expect("it is told why") {
+            match events.next().await.expect("the rejection is reported") {
                 Event::Rejected(error) => break error,
                 _ => continue,
             }
         };
         assert_eq!(rejection.code, Code::NotAllowed);
-        assert!(events.next().await.is_none(), "it does not try again");
+        assert!(events.next().await.is_none(), "the client stops reconnecting");
         let error = client.publish("team.x", 2).await.unwrap_err();
         assert!(matches!(&error, Error::Disconnected { reason } if reason.contains("not-allowed")), "{error}");
     });
@@ -93,7 +93,7 @@ fn dropping_revoked_service_keeps_its_successor() {
         set_access(Access::ReadWrite);
         let _successor = client.serve("copy", "").await.unwrap();
         drop(revoked);
-        assert!(matches!(client.serve("copy", "").await, Err(Error::BadArgument(_))), "it is still offered");
+        assert!(matches!(client.serve("copy", "").await, Err(Error::BadArgument(_))), "the service is still registered");
     });
 }
 

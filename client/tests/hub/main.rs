@@ -30,7 +30,7 @@ const HELLO: &str = concat!(
 
 /// Runs an async test, panicking if it exceeds [`TEST_TIMEOUT`].
 fn run(test: impl Future<Output = ()>) {
-    async_std::task::block_on(async_std::future::timeout(TEST_TIMEOUT, test)).expect("the test took too long");
+    async_std::task::block_on(async_std::future::timeout(TEST_TIMEOUT, test)).expect("the test timed out");
 }
 
 async fn connect(hub: &Hub, name: &str) -> Client {

@@ -129,9 +129,9 @@ fn idle_connection_sends_pings_until_dropped() {
         let hub = Hub::start("alpha");
         for options in dialects(&hub) {
             let connection = options.keep_alive(Some(Duration::from_millis(20))).connect().await.unwrap();
-            let (bytes, at_first) =
-                (&hub.server.hub.counters.bytes_in, hub.server.hub.counters.bytes_in.get());
-            wait_until(|| bytes.get() > at_first + 200).await;
+            let bytes_in = &hub.server.hub.counters.bytes_in;
+            let initial = bytes_in.get();
+            wait_until(|| bytes_in.get() > initial + 200).await;
             connection.ping().await.unwrap();
             drop(connection);
             wait_until(|| hub.server.hub.clients.count() == 0).await;
@@ -149,7 +149,7 @@ fn graceful_close_is_distinguished_from_connection_loss() {
         for connection in connections {
             for _ in 0..2 {
                 let message = connection.ping().await.unwrap_err().to_string();
-                assert!(message.contains("it stops"), "{message}");
+                assert!(message.contains("shutting down"), "{message}");
             }
         }
         let hub = Hub::start("beta");

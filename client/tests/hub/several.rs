@@ -24,7 +24,7 @@ fn incomplete_list_warns_but_succeeds() {
         let missing = r#""missing":["server0","server1"]"#;
         for args in ["clients", "who ops", "channels", "services", "history ops"] {
             let Output { status, stderr, .. } = hubbub(hub.addr(), args).output().unwrap();
-            let warning = "hubbub: no answer from server0, server1; the list is incomplete\n";
+            let warning = "hubbub: no response from server0, server1; the list is incomplete\n";
             assert_eq!((status.code(), text(&stderr)), (Some(0), warning), "{args}");
             let Output { status, stdout, stderr } =
                 hubbub(hub.addr(), &format!("--json {args}")).output().unwrap();
@@ -86,7 +86,7 @@ fn subscriber_reports_failover_and_gaps() {
         let line = stderr.next().unwrap();
         assert!(line.ends_with(&format!("connected to beta at {} as bob", beta.addr())), "{line}");
         beta.deliver(&alpha.server.hub.origin, 4, "ops", "4");
-        assert!(stderr.next().unwrap().ends_with("gap: 2 messages of ops missed"));
+        assert!(stderr.next().unwrap().ends_with("gap: 2 messages missed in ops"));
         assert_eq!(stdout.next().unwrap(), "[ops] hub: 4");
         assert!(sub.wait().unwrap().success());
     });

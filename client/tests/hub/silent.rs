@@ -43,7 +43,7 @@ fn idle_timeout_detects_hung_server() {
         let client = Options::new(relay.addr()).heartbeat(Some(1)).reconnect(false).connect().await.unwrap();
         relay.freeze();
         let events: Vec<_> = client.events().collect().await;
-        assert!(matches!(&events[..], [Event::Disconnected { reason }] if reason.contains("no sign of life")));
+        assert!(matches!(&events[..], [Event::Disconnected { reason }] if reason.contains("no data from the hub")));
     });
 }
 
@@ -56,7 +56,7 @@ fn client_fails_over_from_hung_server() {
         let mut events = client.events();
         hung.freeze();
         let disconnected = events.next().await.unwrap();
-        assert!(matches!(&disconnected, Event::Disconnected { reason } if reason.contains("no sign of life")));
+        assert!(matches!(&disconnected, Event::Disconnected { reason } if reason.contains("no data from the hub")));
         let reconnected = events.next().await.unwrap();
         assert!(
             matches!(&reconnected, Event::Reconnected { addr, .. } if *addr == healthy.addr()),

@@ -13,7 +13,7 @@ const STEPS_PER_GCD: usize = 128;
 /// Inputs below this limit take at most about 10 µs (`cargo bench -p hubbub-builtin`).
 const INLINE_LIMIT: u64 = 1 << 40;
 
-const USAGE: &str = "factor takes a whole number from 1 on, such as 75";
+const USAGE: &str = "factor requires a positive integer, such as 75";
 
 /// Estimates the cost from the size of the input. Invalid input is rejected inline.
 pub(crate) fn cost(task: &Task<'_>) -> Cost {
@@ -33,13 +33,13 @@ fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
     let largest = u64::MAX >> (64 - bits);
     match task.digits(USAGE)?.parse() {
         Ok(0) => Err(ProtocolError::bad_argument(
-            "0 has no prime factors, since every number divides it; factor takes 1 and more",
+            "0 has no prime factorization; factor requires a positive integer",
         )),
         Ok(n) if n <= largest => Ok(n),
         // A string of digits can fail to parse only by overflowing.
         Ok(_) | Err(_) => Err(ProtocolError::new(
             Code::TooLarge,
-            format!("this hub factors numbers of up to {bits} bits: {largest} is the largest"),
+            format!("number exceeds the limit of {bits} bits; the maximum is {largest}"),
         )),
     }
 }
@@ -226,9 +226,9 @@ mod tests {
             Payload::Text("٧"),
             Payload::Text("000"),
         ] {
-            let error = call(payload, 64).expect_err("it is no such number");
+            let error = call(payload, 64).expect_err("invalid input");
             assert_eq!(error.code, Code::BadArgument, "{payload:?}");
-            assert!(error.message.contains("factor takes"), "{error}");
+            assert!(error.message.contains("factor requires"), "{error}");
         }
     }
 
@@ -242,8 +242,8 @@ mod tests {
         assert!(code(&u64::MAX.to_string(), 64).is_ok());
         assert_eq!(code("18446744073709551616", 64), Err(Code::TooLarge));
         assert_eq!(code(&"9".repeat(100_000), 64), Err(Code::TooLarge));
-        let error = call(Payload::Json("256"), 8).expect_err("it has nine bits");
-        assert!(error.message.contains("255 is the largest"), "{error}");
+        let error = call(Payload::Json("256"), 8).expect_err("256 has nine bits");
+        assert!(error.message.contains("the maximum is 255"), "{error}");
     }
 
     proptest! {

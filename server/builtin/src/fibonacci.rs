@@ -10,7 +10,7 @@ const INLINE_LIMIT: u64 = 1_000;
 /// Indices above this limit take more than 1 ms.
 const SHORT_LIMIT: u64 = 50_000;
 
-const USAGE: &str = "fibonacci takes a whole number from 0 on, such as 12";
+const USAGE: &str = "fibonacci requires a non-negative integer, such as 12";
 
 pub(crate) fn cost(task: &Task<'_>) -> Cost {
     match parse(task) {
@@ -27,7 +27,7 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
 fn parse(task: &Task<'_>) -> Result<u64, ProtocolError> {
     let max = task.limits.max_fibonacci;
     let n = task.digits(USAGE)?.parse().ok().filter(|n| *n <= max);
-    n.ok_or_else(|| ProtocolError::new(Code::TooLarge, format!("this hub counts Fibonacci numbers up to {max}")))
+    n.ok_or_else(|| ProtocolError::new(Code::TooLarge, format!("index too large: this hub computes Fibonacci numbers up to index {max}")))
 }
 
 /// Computes F(n) by fast doubling with the Lucas numbers L: F(2k) = F(k) L(k) and L(2k) = L(k)² ± 2.
@@ -79,10 +79,10 @@ mod tests {
 
     #[test]
     fn large_result_is_exact() {
-        let digits = call(Payload::Json("121212"), 1_000_000).expect("an answer");
+        let digits = call(Payload::Json("121212"), 1_000_000).expect("a response");
         assert_eq!(digits.len(), 25_332);
         // Check the recurrence, and the last digit, which has a period of 60.
-        let fib = |n| fibonacci(n, &CancellationFlag::new()).expect("it is not cancelled");
+        let fib = |n| fibonacci(n, &CancellationFlag::new()).expect("not canceled");
         assert_eq!(fib(121_213), fib(121_212) + fib(121_211));
         assert_eq!(digits.bytes().last(), fib(121_212 % 60).to_string().bytes().last());
     }
@@ -93,13 +93,13 @@ mod tests {
         assert_eq!(call(Payload::Text(" 0 "), 12).as_deref(), Ok("0"));
         assert_eq!(call(Payload::Json("\"12\""), 12).as_deref(), Ok("144"), "digits in a string");
         for digits in ["13", "18446744073709551616", "99999999999999999999999999999999999999999999"] {
-            let error = call(Payload::Json(digits), 12).expect_err("it is beyond the bound");
-            assert_eq!((error.code, error.message.contains("up to 12")), (Code::TooLarge, true));
+            let error = call(Payload::Json(digits), 12).expect_err("index exceeds the limit");
+            assert_eq!((error.code, error.message.contains("up to index 12")), (Code::TooLarge, true));
         }
         for payload in
             [Payload::Json("\"1,2\""), Payload::Json("12.5"), Payload::Json("-1"), Payload::Text("x")]
         {
-            let error = call(payload, 12).expect_err("it is no such number");
+            let error = call(payload, 12).expect_err("invalid input");
             assert_eq!((error.code, error.message.as_ref()), (Code::BadArgument, USAGE));
         }
     }

@@ -46,7 +46,7 @@ struct Response<'a> {
 pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
     let usage_error = || {
         ProtocolError::bad_argument(
-            r#"normalize takes a name: a text, or {"name":T,"kind":"person" or "organisation"}"#,
+            r#"normalize requires a name: a string, or {"name":T,"kind":"person" or "organisation"}"#,
         )
     };
     let Some(object) = task.object() else {
@@ -61,7 +61,7 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
         Some(r#""organisation""#) => Some(Kind::Organization),
         Some(_) => {
             let message =
-                r#"the kind of a name is "person" or "organisation"; leave it out to have it found"#;
+                r#"kind must be "person" or "organisation"; omit it to detect the kind automatically"#;
             return Err(ProtocolError::bad_argument(message));
         }
     };
@@ -75,11 +75,11 @@ fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolE
     let check_length = |name: &str| match name.chars().nth(MAX_NAME_CHARS) {
         None => Ok(()),
         Some(_) => {
-            Err(ProtocolError::new(Code::TooLarge, format!("a name has {MAX_NAME_CHARS} characters at the most")))
+            Err(ProtocolError::new(Code::TooLarge, format!("a name may have at most {MAX_NAME_CHARS} characters")))
         }
     };
     check_length(name)?;
-    let blank = || ProtocolError::bad_argument("normalize takes a name; this one has no visible characters");
+    let blank = || ProtocolError::bad_argument("normalize requires a name with visible characters");
     let result = canonicalize(name, kind).ok_or_else(blank)?;
     // NFKC can expand a name, and every response must also be valid as a request.
     check_length(&result.0)?;

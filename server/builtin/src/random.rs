@@ -18,11 +18,11 @@ struct PointsResponse {
 /// only the bytes.
 pub(crate) fn points(task: &Task<'_>) -> Result<String, ProtocolError> {
     if !matches!(task.payload, Payload::Text("" | "{}" | "null") | Payload::Json("null" | "{}" | "\"\"")) {
-        return Err(ProtocolError::bad_argument("points takes nothing: leave the data out, or say null"));
+        return Err(ProtocolError::bad_argument("points takes no data; omit it or send null"));
     }
     let mut bytes = [0; RANDOM_LEN];
     getrandom::fill(&mut bytes)
-        .map_err(|_| ProtocolError::new(Code::Internal, "the system has no random bytes"))?;
+        .map_err(|_| ProtocolError::new(Code::Internal, "cannot get random bytes from the operating system"))?;
     let [a, b] = hubbub_shared::points::decode_points(&bytes);
     let response = PointsResponse { bytes: bytes.iter().map(|byte| format!("{byte:02x}")).collect(), a, b };
     serde_json::to_string(&response).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))
@@ -44,7 +44,7 @@ struct UuidResponse<'a> {
 /// Responds to `{"title":T}` with `{"title":T,"uuid":U}`, where `U` has 32 hexadecimal digits. A
 /// plain string is used as the title.
 pub(crate) fn uuid(task: &Task<'_>) -> Result<String, ProtocolError> {
-    let usage_error = || ProtocolError::bad_argument(r#"uuid takes {"title":T}, a text as the title, or nothing"#);
+    let usage_error = || ProtocolError::bad_argument(r#"uuid takes {"title":T}, a title string, or no data"#);
     let object = match (task.object(), task.text()) {
         (Some(object), _) => object,
         (None, Some(text)) if text.is_empty() => "{}".into(),
@@ -66,7 +66,7 @@ mod tests {
     fn points_match_random_bytes() {
         let points = |payload| points(&Task::new(payload, &Limits::default()));
         let hex = |payload| {
-            let response = points(payload).expect("an answer");
+            let response = points(payload).expect("a response");
             let hex = response.split('"').nth(3).expect("the bytes").to_owned();
             let mut bytes = [0; 16];
             for (n, byte) in bytes.iter_mut().enumerate() {
@@ -87,7 +87,7 @@ mod tests {
         let uuid = |payload| uuid(&Task::new(payload, &Limits::default()));
         let title = |payload| {
             let value: serde_json::Value =
-                serde_json::from_str(&uuid(payload).expect("an answer")).expect("JSON");
+                serde_json::from_str(&uuid(payload).expect("a response")).expect("JSON");
             assert_eq!(value["uuid"].as_str().map(str::len), Some(32));
             value["title"].clone()
         };

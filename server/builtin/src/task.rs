@@ -53,7 +53,7 @@ impl CancellationFlag {
     /// never reaches a client.
     pub fn check(&self) -> Result<(), ProtocolError> {
         if self.is_set() {
-            return Err(ProtocolError::new(Code::Timeout, "nobody waits for the answer any more"));
+            return Err(ProtocolError::new(Code::Timeout, "request canceled"));
         }
         Ok(())
     }

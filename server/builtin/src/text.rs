@@ -11,12 +11,12 @@ pub(crate) fn echo(task: &Task<'_>) -> Result<String, ProtocolError> {
 }
 
 pub(crate) fn palindrome(task: &Task<'_>) -> Result<String, ProtocolError> {
-    let text = task.text().ok_or_else(|| ProtocolError::bad_argument("palindrome takes a string as its data"))?;
+    let text = task.text().ok_or_else(|| ProtocolError::bad_argument("palindrome requires a string"))?;
     Ok(is_palindrome(&text).to_string())
 }
 
 pub(crate) fn reverse(task: &Task<'_>) -> Result<String, ProtocolError> {
-    let text = task.text().ok_or_else(|| ProtocolError::bad_argument("reverse takes a string as its data"))?;
+    let text = task.text().ok_or_else(|| ProtocolError::bad_argument("reverse requires a string"))?;
     Ok(to_json(Payload::Text(&reversed(&text))))
 }
 
@@ -64,7 +64,7 @@ mod tests {
         assert_eq!(call(palindrome, Payload::Json(r#""\u0061b\n\u0061""#)).as_deref(), Ok("true"));
         assert_eq!(call(palindrome, Payload::Text("\"ab\"")).as_deref(), Ok("false"));
         for raw in ["null", "7", "[\"a\"]", "{\"a\":\"a\"}", "true"] {
-            let error = call(palindrome, Payload::Json(raw)).expect_err("it is no string");
+            let error = call(palindrome, Payload::Json(raw)).expect_err("not a string");
             assert!(error.message.contains("string"), "{raw}");
         }
     }

@@ -400,9 +400,13 @@ impl ChannelManager {
     /// Returns the number of members of `group` for a channel or pattern, across all servers.
     pub fn member_count(&self, pattern: &Pattern, group: &str) -> u32 {
         let remote = self.remote.get(pattern.as_str()).map(|interests| interests.clone());
-        let remote =
-            remote.unwrap_or_else(|| self.matcher.remote(pattern)).into_iter().map(|remote| remote.interest);
-        remote.chain([self.interest(pattern)]).filter_map(|interest| interest.groups.get(group).copied()).sum()
+        let remote = remote.unwrap_or_else(|| self.matcher.remote(pattern));
+        remote
+        .into_iter()
+        .map(|entry| entry.interest)
+        .chain([self.interest(pattern)])
+        .filter_map(|interest| interest.groups.get(group).copied())
+        .sum()
     }
 
     /// Returns `true` if the channel has a non-wildcard subscriber on any server.
@@ -439,7 +443,9 @@ impl ChannelManager {
     pub fn set_metadata_version(&self, version: i64) {
         if self.epoch.swap(version, Ordering::AcqRel) > version {
             let channels: Vec<_> = self.by_name.iter().map(|channel| channel.clone()).collect();
-            channels.iter().for_each(|channel| channel.clamp_epoch(version));
+            for channel in &channels {
+            channel.clamp_epoch(version);
+            }
         }
     }
 
@@ -516,7 +522,7 @@ impl ChannelManager {
         let pattern = new.pattern.clone();
         let limit_error = || {
             let message =
-                format!("a client may have at most {max} subscriptions; unsubscribe from one first");
+                format!("too many subscriptions: the limit is {max} per client; unsubscribe from one first");
             ProtocolError::new(Code::TooMany, message)
         };
         if !client.can_subscribe(&new, max) {
@@ -529,7 +535,7 @@ impl ChannelManager {
         if let Some(group) = &new.group {
             let groups = self.interest(&pattern).groups;
             if groups.len() >= MAX_GROUPS_PER_CHANNEL && !groups.contains_key(&**group) {
-                let message = format!("{pattern} has {MAX_GROUPS_PER_CHANNEL} groups, and that is the most");
+                let message = format!("too many groups on {pattern}: the limit is {MAX_GROUPS_PER_CHANNEL}");
                 return Err(ProtocolError::new(Code::TooMany, message));
             }
         }

@@ -96,7 +96,7 @@ impl ClientManager {
                 Entry::Vacant(_) => None,
             };
             if !is_reserved && last.is_some_and(|last| last.owner() != owner) {
-                let message = format!("{name} is taken by somebody else on this server; choose another name");
+                let message = format!("{name} is taken by another user on this server; choose another name");
                 return Err(ProtocolError::new(Code::NameTaken, message));
             }
             entry.or_default().push(client.clone());
@@ -139,7 +139,9 @@ impl ClientManager {
     /// Returns all connected clients, oldest first.
     pub fn all(&self) -> Vec<Arc<Client>> {
         let mut clients = Vec::with_capacity(self.count());
-        self.by_name.iter().for_each(|connections| clients.extend(connections.iter().cloned()));
+        for connections in self.by_name.iter() {
+        clients.extend(connections.iter().cloned());
+        }
         clients.sort_unstable_by_key(|client| client.key);
         // A client is briefly listed under both names during a rename.
         clients.dedup_by_key(|client| client.key);
@@ -205,7 +207,7 @@ mod tests {
         account: Option<&str>,
         text: &str,
     ) -> Result<Arc<Client>, Code> {
-        let addr = SocketAddr::new(ip.parse().expect("an address"), 9);
+        let addr = SocketAddr::new(ip.parse().expect("valid address"), 9);
         let client = clients.open(addr, None, &TEXT, Now::read());
         login(&client, account);
         let is_reserved = text.eq_ignore_ascii_case("ann");
@@ -226,17 +228,17 @@ mod tests {
     #[test]
     fn name_has_one_owner_and_many_connections() {
         let (clients, _) = manager();
-        let bob = connect(&clients, "127.0.0.1", None, "Bob").expect("free");
-        let second = connect(&clients, "::1", None, "bOB").expect("this machine has many loopback addresses");
+        let bob = connect(&clients, "127.0.0.1", None, "Bob").expect("name is available");
+        let second = connect(&clients, "::1", None, "bOB").expect("loopback addresses share one owner");
         assert_eq!(keys(&clients, "BOB"), [second.key, bob.key]);
         assert_eq!(connect(&clients, "192.0.2.1", None, "bob").err(), Some(Code::NameTaken));
         assert_eq!(connect(&clients, "127.0.0.1", Some("eve"), "bob").err(), Some(Code::NameTaken));
-        clients.rename(&bob, name("BOB"), false).expect("its own name in another case");
-        clients.rename(&bob, name("carl"), false).expect("free");
+        clients.rename(&bob, name("BOB"), false).expect("only the case differs");
+        clients.rename(&bob, name("carl"), false).expect("name is available");
         assert_eq!(keys(&clients, "bob"), [second.key]);
         clients.close(&second, "test", "alpha", Now::read());
-        connect(&clients, "192.0.2.1", None, "bob").expect("free again");
-        connect(&clients, "::ffff:192.0.2.1", None, "bob").expect("the same address, written for IPv6");
+        connect(&clients, "192.0.2.1", None, "bob").expect("name was released");
+        connect(&clients, "::ffff:192.0.2.1", None, "bob").expect("IPv4-mapped address has the same owner");
         assert_eq!((clients.count(), clients.all().len()), (5, 5));
     }
 
@@ -244,7 +246,7 @@ mod tests {
     fn account_connections_share_name_across_addresses() {
         let (clients, _) = manager();
         for ip in ["127.0.0.1", "192.0.2.1", "192.0.2.2"] {
-            connect(&clients, ip, Some("deploy"), "backup").expect("deploy's");
+            connect(&clients, ip, Some("deploy"), "backup").expect("same account");
         }
         assert_eq!(clients.find("backup").len(), 3);
         assert_eq!(connect(&clients, "192.0.2.1", None, "backup").err(), Some(Code::NameTaken));
@@ -255,8 +257,8 @@ mod tests {
         let (clients, addr) = manager();
         // This client claimed the name before the account existed.
         let old = clients.open(addr, None, &TEXT, Now::read());
-        clients.rename(&old, name("ann"), false).expect("free");
-        let ann = connect(&clients, "192.0.2.1", Some("Ann"), "ann").expect("hers");
+        clients.rename(&old, name("ann"), false).expect("name is available");
+        let ann = connect(&clients, "192.0.2.1", Some("Ann"), "ann").expect("name is reserved for the account");
         assert_eq!(keys(&clients, "ann"), [ann.key]);
         login(&old, Some("Ann"));
         assert_eq!(keys(&clients, "ann"), [ann.key, old.key]);
@@ -265,9 +267,9 @@ mod tests {
     #[test]
     fn close_during_rename_leaks_no_entry() {
         let (clients, _) = manager();
-        let [first, other] = [1, 2].map(|_| connect(&clients, "127.0.0.1", None, "bob").expect("free"));
+        let [first, other] = [1, 2].map(|_| connect(&clients, "127.0.0.1", None, "bob").expect("name is available"));
         clients.close(&first, "test", "alpha", Now::read());
-        clients.rename(&first, name("carl"), false).expect("free");
+        clients.rename(&first, name("carl"), false).expect("name is available");
         assert_eq!((keys(&clients, "carl"), keys(&clients, "bob")), (vec![], vec![other.key]));
         clients.close(&other, "test", "alpha", Now::read());
         assert_eq!((clients.count(), clients.by_name.len()), (0, 0));

@@ -58,7 +58,6 @@ impl Traffic {
 
 /// The counters of one server. Most are documented in [`hubbub_shared::reply::StatsReply`].
 #[derive(Debug, Default)]
-#[allow(missing_docs)] // each is described where it is shown: hubbub_shared::reply::StatsReply
 pub struct Counters {
     pub clients_total: Counter,
     pub clients_rejected: Counter,

@@ -346,9 +346,9 @@ impl<'a, 'b> FanOut<'a, 'b> {
             return;
         }
         if self.groups_only {
-            subscribers.encoding_groups().iter().flat_map(|group| group.clients.values()).for_each(|client| {
-                needs_copy(client);
-            });
+            for client in subscribers.encoding_groups().iter().flat_map(|group| group.clients.values()) {
+            needs_copy(client);
+            }
             return;
         }
         let members = subscribers.with_handler();

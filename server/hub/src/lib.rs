@@ -196,7 +196,9 @@ impl Hub {
 
     /// Notifies the observers that a client has connected or changed its identity.
     pub fn notify_client_updated(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        self.observers.iter().for_each(|observer| observer.client_updated(self, client, turn));
+        for observer in &self.observers {
+        observer.client_updated(self, client, turn);
+        }
     }
 
     /// Closes a connection: removes the client and its subscriptions, queues the close reason, and
@@ -257,7 +259,7 @@ impl Hub {
         }
         let left_out = self.close_log_limit.lock().try_acquire(turn.now.instant);
         if let Some(clients) = left_out.filter(|clients| *clients > 0) {
-            log::debug!(clients; "more clients were closed before");
+            log::debug!(clients; "suppressed log lines for closed clients");
         }
         if left_out.is_some() {
             log::debug!(
@@ -279,7 +281,9 @@ impl Hub {
             messages_out: info.messages_out,
         };
         self.announce(&event, turn);
-        self.observers.iter().for_each(|observer| observer.client_closed(self, client, &info, turn));
+        for observer in &self.observers {
+        observer.client_closed(self, client, &info, turn);
+        }
     }
 
     /// Returns `true` if data may be expired by age. Expiry is paused for an hour after the wall
@@ -332,7 +336,9 @@ impl Hub {
                     idempotency_keys: &[],
                     previous_position,
                 };
-                self.observers.iter().for_each(|observer| observer.batch_committed(&batch, turn));
+                for observer in &self.observers {
+                observer.batch_committed(&batch, turn);
+                }
                 let receivers = self.channels.publish_committed(channel, publisher, &batch, turn)?;
                 PublishOutcome { first_seq, first_id, receivers }
             }
@@ -373,15 +379,15 @@ impl Hub {
     pub fn send_direct(&self, recipient: &Arc<Client>, content: DirectRef<'_>, turn: &mut TurnContext) -> Result<(), ProtocolError> {
         if !recipient.accepts_direct() {
             let message = match recipient.format() {
-                format if format.receives_messages => format!("{} does not take direct messages", recipient.name()),
+                format if format.receives_messages => format!("{} does not accept direct messages", recipient.name()),
                 format => {
-                    format!("{} uses the {} protocol, which has none to clients", recipient.name(), format.name)
+                    format!("{} uses the {} protocol, which does not support direct messages", recipient.name(), format.name)
                 }
             };
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
         if !self.send(recipient, &Outgoing::Direct(content), 1, turn) {
-            let message = format!("{} is being closed: it does not read what it is sent", recipient.name());
+            let message = format!("{} is a slow consumer and is being disconnected", recipient.name());
             return Err(ProtocolError::new(Code::NoSuchClient, message));
         }
         self.counters.messages_out.add(1);
@@ -453,16 +459,18 @@ impl Hub {
     /// Notifies the observers and updates the counters at the end of a turn. Must be called before
     /// flushing outboxes.
     pub fn finish_turn(&self, turn: &mut TurnContext) {
-        self.observers.iter().for_each(|observer| observer.turn_ended(self, turn));
+        for observer in &self.observers {
+        observer.turn_ended(self, turn);
+        }
         self.flush_counters(turn);
     }
 
     /// Disconnects a client whose outbox has overflowed.
     pub fn close_overflowed(&self, client: &Arc<Client>, turn: &mut TurnContext) {
         let message = if memory::may_hold(self.limits.max_queue) {
-            format!("you read too slowly: more than {} bytes were waiting", self.limits.max_queue)
+            format!("slow consumer: more than {} bytes were queued", self.limits.max_queue)
         } else {
-            "this server is short of memory, and too much was waiting for you".to_owned()
+            "slow consumer: too much data was queued while this server was short of memory".to_owned()
         };
         self.close(client, CloseReason::Error(ProtocolError::new(Code::SlowConsumer, message)), turn);
     }
@@ -511,15 +519,15 @@ mod tests {
         let turn = &mut turn;
         let [legacy, native] = [&REPLIES_ONLY, &format::TEXT].map(|format| {
             let client = hub.open(SocketAddr::from(([127, 0, 0, 1], 9)), None, format, turn);
-            hub.clients.rename(&client, ClientName::parse("bob").expect("a name"), false).expect("free");
+            hub.clients.rename(&client, ClientName::parse("bob").expect("valid name"), false).expect("name is available");
             client
         });
         let direct = DirectRef { from: "eve", origin: "a", at: "now", payload: Payload::Text("hi") };
         let error =
-            hub.send_direct_to_all(std::slice::from_ref(&legacy), direct, Some("a1"), turn).expect_err("it cannot");
+            hub.send_direct_to_all(std::slice::from_ref(&legacy), direct, Some("a1"), turn).expect_err("protocol has no direct messages");
         assert_eq!(error.code, Code::NotAllowed);
         for _ in 0..2 {
-            let recipient_ids = hub.send_direct_to_all(&hub.clients.find("bob"), direct, Some("a1"), turn).expect("one can");
+            let recipient_ids = hub.send_direct_to_all(&hub.clients.find("bob"), direct, Some("a1"), turn).expect("one connection accepts it");
             assert_eq!(recipient_ids, [native.id.to_string()]);
         }
         assert_eq!((native.outbox.messages(), legacy.outbox.messages()), (1, 0));

@@ -262,7 +262,9 @@ impl<T: AsRef<Pattern>> PatternTree<T> {
 
     fn collect_patterns(&self, patterns: &mut Vec<Pattern>) {
         patterns.extend(self.list.iter().map(|node| T::as_ref(node).clone()));
-        self.branches.values().for_each(|tree| tree.collect_patterns(patterns));
+        for branch in self.branches.values() {
+        branch.collect_patterns(patterns);
+        }
     }
 
     /// `path` is the remainder of the channel name at this depth. Recursion is bounded by the limit
@@ -337,7 +339,7 @@ mod tests {
     #[test]
     fn version_changes_only_with_pattern_set() {
         let (matcher, one, two) = (Matcher::default(), client(), client());
-        let pattern = Pattern::parse("a.*").expect("a pattern");
+        let pattern = Pattern::parse("a.*").expect("valid pattern");
         let ungrouped = Subscription::new(pattern.clone());
         matcher.subscribe(&one, &ungrouped);
         let version = matcher.version();

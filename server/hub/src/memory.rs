@@ -72,5 +72,5 @@ pub fn is_exhausted() -> bool {
 
 /// Returns the error for a request that is rejected for lack of memory.
 pub fn exhausted_error() -> ProtocolError {
-    ProtocolError::new(Code::TooMany, "this server is short of memory; use less of it, or try again later")
+    ProtocolError::new(Code::TooMany, "this server is short of memory; reduce your usage or try again later")
 }

@@ -59,7 +59,7 @@ impl Entries {
         let is_full = self.by_name.len() - self.permanent_count >= self.capacity;
         let Some(rule) = matching_rule(&self.stored_rules, name).filter(|_| is_full) else { return false };
         log::warn!(
-            "adopting the --keep rule for {} from the database: it has too many channels to list",
+            "adopting the --keep rule for {} from the database: it matches too many channels to cache individually",
             rule.0
         );
         self.adopted_rules.push(rule.clone());

@@ -299,7 +299,7 @@ mod tests {
     use proptest::prelude::*;
 
     fn key(text: &str, index: usize) -> IdempotencyKeys<'_> {
-        IdempotencyKeys::new(text.into(), index).expect("it is a key")
+        IdempotencyKeys::new(text.into(), index).expect("valid key")
     }
 
     fn receipt(first_seq: u64) -> PublishReceipt {

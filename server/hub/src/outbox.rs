@@ -406,12 +406,12 @@ mod tests {
         let (outbox, mut congested) = (Outbox::new(100_000), false);
         assert_eq!(outbox.push(&block(MIN_SHARED_LEN), 1, &mut congested), PushResult::Flush);
         assert_eq!(outbox.push_with(1, &mut congested, |out| out.extend(b"own")), PushResult::Queued);
-        let mut chunk = next(&outbox, Chunk::default()).expect("something to write");
+        let mut chunk = next(&outbox, Chunk::default()).expect("queued data");
         assert_eq!(outbox.push(&block(3), 2, &mut congested), PushResult::Queued);
         assert_eq!(text(&chunk), [vec![b'x'; MIN_SHARED_LEN], b"own".to_vec()].concat());
         chunk.advance(MIN_SHARED_LEN + 1);
         assert_eq!(text(&chunk), b"wn");
-        let chunk = next(&outbox, chunk).expect("what came meanwhile");
+        let chunk = next(&outbox, chunk).expect("data queued during the write");
         assert_eq!(text(&chunk), b"xxx");
         assert!(next(&outbox, chunk).is_none());
         assert_eq!((outbox.messages(), outbox.queued(), congested), (4, 0, false));
@@ -422,7 +422,7 @@ mod tests {
     fn limit_counts_in_flight_bytes_and_overflows_once() {
         let (outbox, mut congested) = (Outbox::new(10_000), false);
         outbox.push(&block(4_000), 1, &mut congested);
-        let chunk = next(&outbox, Chunk::default()).expect("something to write");
+        let chunk = next(&outbox, Chunk::default()).expect("queued data");
         assert!(!congested);
         outbox.push(&block(4_000), 1, &mut congested);
         assert!(congested);
@@ -431,12 +431,12 @@ mod tests {
         // The writer may finish before the close reason is queued.
         let drained_outbox = Outbox::new(1_000);
         drained_outbox.push(&block(600), 1, &mut congested);
-        let sent = next(&drained_outbox, Chunk::default()).expect("something to write");
+        let sent = next(&drained_outbox, Chunk::default()).expect("queued data");
         assert_eq!(drained_outbox.push(&block(600), 1, &mut congested), PushResult::Overflow);
         assert!(matches!(drained_outbox.next_chunk(sent), NextWrite::Idle));
         assert_eq!(drained_outbox.close(true, |out| out.extend(b"bye")), PushResult::Flush);
         assert_eq!(outbox.close(true, |out| out.extend(b"bye")), PushResult::Queued);
-        let chunk = next(&outbox, chunk).expect("the last words");
+        let chunk = next(&outbox, chunk).expect("final message");
         assert_eq!(text(&chunk), b"bye");
         assert!(matches!(outbox.next_chunk(chunk), NextWrite::Ended) && outbox.is_overflowed());
         assert_eq!(outbox.messages(), 2);
@@ -451,7 +451,7 @@ mod tests {
         outbox.push(&block(MIN_SHARED_LEN), 1, &mut congested);
         outbox.push(&block(SEAL_THRESHOLD), 1, &mut congested);
         outbox.push_with(0, &mut congested, |out| out.extend(b"more"));
-        let mut chunk = next(&outbox, Chunk::default()).expect("something to write");
+        let mut chunk = next(&outbox, Chunk::default()).expect("queued data");
         let lengths: Vec<_> = chunk.slices().0.iter().map(|slice| slice.len()).collect();
         assert_eq!(lengths, [MIN_SHARED_LEN, MIN_SHARED_LEN, 3 + MIN_SHARED_LEN, SEAL_THRESHOLD, 4]);
         // All bytes are written once and in order, however the writes are split.

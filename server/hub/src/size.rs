@@ -49,10 +49,10 @@ fn check_large(parts: [&str; 2], unescaped_bytes: usize, max: usize) -> Result<(
     let bytes = unescaped_bytes + parts.into_iter().map(escaped_len).sum::<usize>();
     if bytes > max {
         let message =
-            format!("a message may have at most {max} bytes with its headers and escapes, not {bytes}");
+            format!("message too large: {bytes} bytes including headers and escapes, limit is {max}");
         return Err(ProtocolError::new(Code::TooLarge, message));
     }
-    fits(bytes).then_some(()).ok_or_else(memory::exhausted_error)
+    if fits(bytes) { Ok(()) } else { Err(memory::exhausted_error()) }
 }
 
 fn base64_len(bytes: &[u8]) -> usize {

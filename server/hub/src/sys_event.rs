@@ -8,7 +8,6 @@ use uuid::Uuid;
 /// `docs/reference/protocol.md`.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
-#[allow(missing_docs)] // the fields are described in docs/reference/protocol.md
 pub enum SysEvent<'a> {
     ClientOpened {
         client_id: Uuid,

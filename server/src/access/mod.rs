@@ -91,7 +91,7 @@ impl AccessControl {
 
     /// Creates an instance that allows everything, for tests.
     pub fn allow_all() -> AccessControl {
-        AccessControl::new(OperatorToken::generate().expect("the system has random bytes"), AnonymousPolicy::Open)
+        AccessControl::new(OperatorToken::generate().expect("failed to generate a random token"), AnonymousPolicy::Open)
     }
 
     /// Returns a value that changes whenever the permissions of `login` may have changed.
@@ -270,16 +270,16 @@ impl AccessControl {
         denied_by: Option<&Rule>,
     ) -> ProtocolError {
         let action = match (subject.kind, permission) {
-            (SubjectKind::Channel, Permission::Read) => "read",
-            (SubjectKind::Channel, Permission::Write) => "publish to",
-            (SubjectKind::Service, Permission::Read) => "offer the service",
-            (SubjectKind::Service, Permission::Write) => "use the service",
-            (SubjectKind::Person, Permission::Read) => "see",
-            (SubjectKind::Person, Permission::Write) => "message",
+            (SubjectKind::Channel, Permission::Read) => "reading",
+            (SubjectKind::Channel, Permission::Write) => "publishing to",
+            (SubjectKind::Service, Permission::Read) => "offering the service",
+            (SubjectKind::Service, Permission::Write) => "calling the service",
+            (SubjectKind::Person, Permission::Read) => "looking up",
+            (SubjectKind::Person, Permission::Write) => "messaging",
         };
-        let mut message = format!("you may not {action} {}", quote(&subject.pattern));
+        let mut message = format!("permission denied: {action} {} requires {permission} access", quote(&subject.pattern));
         if let Some(rule) = denied_by.filter(|rule| rule.subject != *subject && !rule.subject.covers(subject)) {
-            message += &format!(": {} is closed to you", quote(&rule.subject.to_string()));
+            message += &format!(" (denied by the rule for {})", quote(&rule.subject.to_string()));
         }
         let widest = match cache.token_restrictions(login) {
             Some(token_rules) => rules::widest_allowed(token_rules.iter(), permission, subject),
@@ -307,9 +307,9 @@ impl AccessControl {
             // A client that may read any messages may also reply to them.
             return match first.filter(|_| tokens.next().is_some()) {
                 Some("inbox") if self.has_any_permission(login, Some(Permission::Read)) => Ok(()),
-                Some("inbox") => not_allowed("you may not publish to inboxes; log in first"),
+                Some("inbox") => not_allowed("permission denied: cannot publish to inboxes; log in first"),
                 _ => not_allowed(
-                    "channels that start with $ belong to the hub; only $inbox channels may be published to",
+                    "channels that start with $ are reserved; only $inbox channels accept publishes",
                 ),
             };
         }
@@ -321,19 +321,19 @@ impl AccessControl {
                     return Ok(());
                 }
                 if first == Some("sys") {
-                    return not_allowed("channels below $sys are for admins");
+                    return not_allowed("reading channels below $sys requires admin privileges");
                 }
                 if self.can_read_dead_letters(&cache, login, &Subject::new(SubjectKind::Channel, pattern)?) {
                     return Ok(());
                 }
                 not_allowed(format!(
-                    "you may not read {pattern}; an admin can grant that with: allow NAME {pattern} read"
+                    "permission denied: cannot read {pattern}; an admin can grant access with: allow NAME {pattern} read"
                 ))
             }
             Some("inbox") if !self.has_any_permission(login, None) => self.require_any_permission(login),
             Some("inbox") if tokens.next() == Some(&id) && tokens.next().is_some() => Ok(()),
             Some("inbox") => not_allowed(format!("a client may subscribe only to its own inbox: $inbox.{id}.>")),
-            _ => not_allowed("the hub's own channels start with $sys, $dead or $inbox"),
+            _ => not_allowed("system channels start with $sys, $dead or $inbox"),
         }
     }
 
@@ -371,8 +371,8 @@ impl AccessControl {
             return Ok(());
         }
         match login.and_then(Login::account) {
-            Some(name) => not_allowed(format!("{name} has no rights; an admin can grant some with allow")),
-            None => not_allowed("this hub is for people with an account; log in first"),
+            Some(name) => not_allowed(format!("{name} has no permissions; an admin can grant them with the allow command")),
+            None => not_allowed("this hub requires an account; log in first"),
         }
     }
 
@@ -381,7 +381,7 @@ impl AccessControl {
         if self.is_admin(login) {
             return Ok(());
         }
-        not_allowed(format!("{action} is for admins; log in as one, or with the token in operator.token first"))
+        not_allowed(format!("{action} requires admin privileges; log in as an admin, or with the token in operator.token"))
     }
 
     /// Returns `true` if the caller is the operator, or an admin whose token is unrestricted.

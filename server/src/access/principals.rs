@@ -87,8 +87,8 @@ impl AclCache {
         let after = Overlay(self, Some(changes));
         let owners = changes.tokens.keys().filter_map(|id| Some(self.token(id)?.account.as_str()));
         let mut accounts: Vec<&str> = changes.accounts.keys().map(String::as_str).chain(owners).collect();
-        let (mut visited, mut ids) =
-            (BTreeSet::new(), BTreeSet::from_iter(changes.tokens.keys().map(|id| &**id)));
+        let mut visited = BTreeSet::new();
+        let mut ids = BTreeSet::from_iter(changes.tokens.keys().map(|id| &**id));
         // A depth-first search from issuers to the owners of their tokens.
         while let Some(account) = accounts.pop() {
             if visited.insert(fold_case(account)) {

@@ -85,7 +85,7 @@ pub fn widest_allowed<'a>(
     }
     let to_subject = |pattern: String| Subject { pattern: pattern.into(), kind: subject.kind };
     // The denied channels may all be at deeper levels, so also try `*` and `*.*` in place of `>`.
-    let shallower = subject.pattern.strip_suffix('>').map(|shallower| [format!("{shallower}*.*"), format!("{shallower}*")]);
+    let shallower = subject.pattern.strip_suffix('>').map(|prefix| [format!("{prefix}*.*"), format!("{prefix}*")]);
     let granted = rules.clone().filter(|rule| rule.access.grants(permission) && subject.covers(&rule.subject));
     let mut candidates: Vec<Subject> = granted.map(|rule| rule.subject.clone()).collect();
     candidates.extend(shallower.into_iter().flatten().map(to_subject));
@@ -180,13 +180,13 @@ mod tests {
                 rules.into_iter().map(|(grants, pattern)| format!("{}={pattern}", access(grants))).collect::<Vec<_>>().join(" ")
             };
             let rules = rules(&texts(own), &texts(everyone));
-            let pattern = Pattern::parse(&requested).expect("a pattern");
+            let pattern = Pattern::parse(&requested).expect("valid pattern");
             let can_read = |text: &str| {
                 evaluate(rules.iter(), Permission::Read, &Subject::new(SubjectKind::Channel, text).expect(text)).is_ok()
             };
             prop_assert!(!pattern.matches(&channel) || !can_read(&requested) || can_read(&channel));
             // A filtered subscription is accepted if its pattern matches any readable channel.
-            let subject = Subject::new(SubjectKind::Channel, &requested).expect("a pattern");
+            let subject = Subject::new(SubjectKind::Channel, &requested).expect("valid pattern");
             prop_assert!(!pattern.matches(&channel) || !can_read(&channel) || grants_subset(rules.iter(), Permission::Read, &subject));
         }
     }

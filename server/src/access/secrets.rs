@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn tokens_are_unique_and_identified_by_hash() {
-        let (token, other) = (new_token().expect("chance"), new_token().expect("chance"));
+        let (token, other) = (new_token().expect("random token"), new_token().expect("random token"));
         assert!(token.starts_with("tk_") && token.len() == 32 && token != other);
         let hash = hash_token(&token);
         assert!(constant_time_eq(&hash, &hash_token(&token)) && !constant_time_eq(&hash, &hash_token(&other)));
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn only_correct_password_matches() {
-        let hash = hash_password("horse battery").expect("a hash");
+        let hash = hash_password("horse battery").expect("hashing succeeds");
         assert!(hash.starts_with("$argon2id$") && !hash.contains("horse"));
         assert!(verify_password("horse battery", Some(&hash)) && !verify_password("horse", Some(&hash)));
         assert!(!verify_password("", None) && !verify_password("horse", Some("damaged")));

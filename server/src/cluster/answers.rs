@@ -51,7 +51,7 @@ pub fn handle_request(
 ) {
     let parsed = serde_json::from_slice::<PeerRequest>(request.payload.as_bytes());
     let parsed = parsed
-        .map_err(|e| ProtocolError::new(Code::BadArgument, format!("{} cannot answer that: {e}", hub.name)));
+        .map_err(|e| ProtocolError::new(Code::BadArgument, format!("{} cannot decode the request: {e}", hub.name)));
     let deadline = turn.now.instant + request.timeout;
     let is_large = parsed.as_ref().is_ok_and(PeerRequest::has_large_response);
     match parsed.and_then(|parsed| questions::dispatch(parsed, &peer.origin, access)) {

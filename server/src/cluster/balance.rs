@@ -99,17 +99,17 @@ impl Balancer {
             // The client would be rejected here, so any other server is better.
             scores.candidates
         } else {
-            self.is_redirecting = match self.is_redirecting {
-                true => scores.own_score >= scores.fair_share + scores.margin / 2.0,
-                false => scores.own_score > scores.fair_share + scores.margin,
+            self.is_redirecting = if self.is_redirecting {
+                scores.own_score >= scores.fair_share + scores.margin / 2.0
+            } else {
+                scores.own_score > scores.fair_share + scores.margin
             };
-            match self.is_redirecting {
-                // With one more client, the target must still be below the mean and below this server.
-                true => {
-                    let most = scores.mean.max(1.0).min(scores.own_score);
-                    scores.candidates.into_iter().filter(|c| c.score + 1.0 <= most).collect()
-                }
-                false => Vec::new(),
+            if self.is_redirecting {
+                // Even with one more client, a target must exceed neither the mean nor this server's score.
+                let max_score = scores.mean.max(1.0).min(scores.own_score);
+                scores.candidates.into_iter().filter(|c| c.score + 1.0 <= max_score).collect()
+            } else {
+                Vec::new()
             }
         };
         match self.choose(targets) {

@@ -60,7 +60,8 @@ impl ClientDirectory {
         if let Some(old) = &old {
             unindex(&mut self.by_name, server, old);
         }
-        let (owner, entries) = (row.owner(), self.by_name.entry(fold_case(&row.name).as_ref().into()).or_default());
+        let owner = row.owner();
+        let entries = self.by_name.entry(fold_case(&row.name).as_ref().into()).or_default();
         match entries.iter_mut().find(|entry| entry.server == server && entry.owner == owner) {
             Some(entry) => entry.connections += 1,
             None => entries.push(NameEntry { server, owner, connections: 1 }),
@@ -179,7 +180,7 @@ mod tests {
         directory.set(alpha, &name, "2", row("Bob"));
         assert_eq!(owners(&directory), std::slice::from_ref(&anonymous));
         let login = ClientRow { account: Some("bob".into()), ..row("bob") };
-        assert_eq!(directory.set(alpha, &name, "1", login), None, "no new name");
+        assert_eq!(directory.set(alpha, &name, "1", login), None, "the name is unchanged");
         assert_eq!(owners(&directory), [Owner::Account("bob".into())]);
         directory.remove_client(alpha, "1");
         assert_eq!(owners(&directory), [anonymous]);
@@ -198,7 +199,7 @@ mod tests {
         assert_eq!(directory.set(alpha, &name, "4", row("dan")), Some(Change::Opened(row("dan"))));
         let removed: Vec<String> = directory.end_snapshot(alpha).into_iter().map(|(_, row)| row.name).collect();
         assert_eq!(removed, ["ann", "cyd"]);
-        assert!(directory.end_snapshot(alpha).is_empty(), "once");
+        assert!(directory.end_snapshot(alpha).is_empty(), "the snapshot has already ended");
         assert_eq!(directory.remove_server(alpha).len(), 2);
         assert!(
             directory.servers.is_empty() && directory.remove_server(alpha).is_empty() && directory.digest(alpha) == 0

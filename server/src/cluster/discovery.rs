@@ -62,17 +62,17 @@ impl RuntimeDir {
             metadata => metadata?,
         };
         let reject = |problem: &str| {
-            let message = format!("{} {problem}; give --run-dir another folder", path.display());
+            let message = format!("{} {problem}; choose a different directory with --run-dir", path.display());
             Err(io::Error::new(io::ErrorKind::PermissionDenied, message))
         };
         if !metadata.is_dir() {
-            return reject("is not a folder");
+            return reject("is not a directory");
         }
         if metadata.uid() != effective_uid() {
             return reject("belongs to another user");
         }
         if metadata.mode() & 0o022 != 0 {
-            return reject("can be written by other users");
+            return reject("is writable by other users");
         }
         // An absolute path keeps the run file removable after the working directory changes.
         Ok(Some(RuntimeDir(std::path::absolute(path)?)))
@@ -91,7 +91,7 @@ impl RuntimeDir {
                 Err(_) if Instant::now() < deadline => std::thread::sleep(LOCK_RETRY_INTERVAL),
                 Err(_) => {
                     let message = format!(
-                        "{} has been locked for {} s: a starting server hangs or is suspended",
+                        "{} has been locked for {} s: another server is stuck or suspended during startup",
                         path.display(),
                         LOCK_TIMEOUT.as_secs()
                     );
@@ -151,7 +151,7 @@ impl RuntimeDir {
         }
         let path = self.0.join(&entry.file);
         let skip = |reason: String| {
-            log::debug!(file:% = path.display(), reason; "ignored a file in the run folder");
+            log::debug!(file:% = path.display(), reason; "ignoring a file in the runtime directory");
             None
         };
         let file = match open(&path) {
@@ -162,7 +162,7 @@ impl RuntimeDir {
         };
         match is_locked(&file) {
             Ok(true) => {}
-            Ok(false) => return skip("its server has ended".into()),
+            Ok(false) => return skip("its server has exited".into()),
             Err(error) => return skip(error.to_string()),
         }
         let mut content = Vec::new();
@@ -210,7 +210,7 @@ fn open(path: &Path) -> io::Result<File> {
     let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
     let metadata = file.metadata()?;
     if !metadata.is_file() || metadata.uid() != effective_uid() {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it is not a regular file of this user"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "not a regular file owned by this user"));
     }
     Ok(file)
 }
@@ -266,7 +266,7 @@ mod tests {
     fn server_is_listed_while_registered() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("made/run");
-        assert!(RuntimeDir::open_existing(&path).unwrap().is_none(), "looking creates nothing");
+        assert!(RuntimeDir::open_existing(&path).unwrap().is_none(), "open_existing must not create the directory");
         let runtime_dir = RuntimeDir::open(&path).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
         let guard = runtime_dir.lock().unwrap();
@@ -300,10 +300,10 @@ mod tests {
         fs::write(&foreign, "mine").unwrap();
 
         assert_eq!(names(&runtime_dir.running().unwrap()), ["alpha"]);
-        assert!(stale.exists(), "looking removes nothing");
+        assert!(stale.exists(), "listing must not remove files");
         runtime_dir.remove_stale(&guard).unwrap();
         assert!(!stale.exists() && !temporary.exists());
-        assert!(foreign.exists(), "files that are not run files stay");
+        assert!(foreign.exists(), "unrelated files must be preserved");
         assert_eq!(names(&runtime_dir.running().unwrap()), ["alpha"]);
     }
 
@@ -352,7 +352,7 @@ mod tests {
         }
         let link = dir.path().join("link");
         symlink(&path, &link).unwrap();
-        assert!(RuntimeDir::open(&link).unwrap_err().to_string().contains("is not a folder"));
+        assert!(RuntimeDir::open(&link).unwrap_err().to_string().contains("is not a directory"));
         let file = dir.path().join("file");
         fs::write(&file, "").unwrap();
         assert!(RuntimeDir::open(&file).is_err());

@@ -152,7 +152,7 @@ pub enum Control {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FrameError {
     /// The length prefix exceeds the limit.
-    #[error("a frame of {0} bytes is over the limit of {MAX_FRAME}")]
+    #[error("frame of {0} bytes exceeds the limit of {MAX_FRAME}")]
     TooLong(usize),
     /// The body is invalid for the frame kind.
     #[error("invalid frame of kind {0}: {1}")]
@@ -168,7 +168,7 @@ pub fn decode(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
         return Err(FrameError::TooLong(length));
     }
     let Some(body) = rest.get(..length) else { return Ok(None) };
-    let (kind, body) = body.split_first().ok_or_else(|| FrameError::Malformed(0, "it is empty".into()))?;
+    let (kind, body) = body.split_first().ok_or_else(|| FrameError::Malformed(0, "empty frame".into()))?;
     let malformed = |reason: &str| FrameError::Malformed(*kind, reason.into());
     let frame = match *kind {
         ADOPT => Frame::Adopt,
@@ -212,7 +212,7 @@ pub fn encode_response(id: u64, result: Result<Payload<'_>, &ProtocolError>, out
         match result {
             Ok(payload) => encode_payload(payload, out),
             Err(error) => {
-                let text = serde_json::to_string(error).expect("refusals serialize to JSON");
+                let text = serde_json::to_string(error).expect("errors serialize to JSON");
                 out.push(IS_ERROR);
                 encode_long_bytes(&text, out);
             }
@@ -239,7 +239,9 @@ pub fn encode_batch(batch: &hub::MessageBatch<'_>, audience: Audience<'_>, out: 
     let mut groups = audience.groups.chunks(MAX_FRAME_GROUPS);
     encode_batch_frame(batch, audience.ungrouped, groups.next().unwrap_or_default(), batch.idempotency_keys, out);
     // Only the first frame carries the keys, or the receiver would drop the others as duplicates.
-    groups.for_each(|groups| encode_batch_frame(batch, false, groups, &[], out));
+    for chunk in groups {
+        encode_batch_frame(batch, false, chunk, &[], out);
+    }
 }
 
 fn encode_batch_frame(batch: &hub::MessageBatch<'_>, ungrouped: bool, groups: &[&str], keys: &[IdempotencyKeys<'_>], out: &mut Vec<u8>) {
@@ -249,7 +251,9 @@ fn encode_batch_frame(batch: &hub::MessageBatch<'_>, ungrouped: bool, groups: &[
         let flags = [(ungrouped, UNGROUPED), (!keys.is_empty(), HAS_KEYS)];
         out.push(flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum());
         out.extend_from_slice(&(groups.len() as u16).to_be_bytes());
-        groups.iter().for_each(|group| encode_short_str(group, out));
+        for group in groups {
+            encode_short_str(group, out);
+        }
         encode_short_str(batch.channel, out);
         encode_short_str(batch.from, out);
         out.extend_from_slice(&batch.at.unix_ms().to_be_bytes());
@@ -268,8 +272,12 @@ fn encode_batch_frame(batch: &hub::MessageBatch<'_>, ungrouped: bool, groups: &[
             let flags = kind_flag(*payload) | has_headers | has_reply;
             out.extend_from_slice(&[flags, length[0], length[1], length[2], length[3]]);
             out.extend_from_slice(raw);
-            headers.iter().for_each(|headers| encode_long_bytes(headers, out));
-            reply.iter().for_each(|reply| encode_short_str(reply, out));
+            if let Some(headers) = headers {
+                encode_long_bytes(headers, out);
+            }
+            if let Some(reply) = reply {
+                encode_short_str(reply, out);
+            }
         }
         for IdempotencyKeys { index, count, prefix, number } in keys {
             out.extend_from_slice(&(*index as u32).to_be_bytes());
@@ -329,7 +337,7 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
         let (index, count) = (u32::from_be_bytes(reader.array()?), u32::from_be_bytes(reader.array()?));
         let (index, count, number) = (index as usize, count as usize, u64::from_be_bytes(reader.array()?));
         if index.checked_add(count).is_none_or(|end| end > items.len()) {
-            return Err("a key of no message");
+            return Err("idempotency key range out of bounds");
         }
         keys.push(IdempotencyKeys { index, count, prefix: reader.short_str()?.into(), number });
     }
@@ -353,7 +361,7 @@ fn decode_response(body: &[u8]) -> Result<Frame<'_>, &'static str> {
     let id = u64::from_be_bytes(reader.array()?);
     let flags = reader.byte()?;
     let result = if flags & IS_ERROR != 0 {
-        Err(serde_json::from_str(reader.long_str()?).map_err(|_| "invalid refusal")?)
+        Err(serde_json::from_str(reader.long_str()?).map_err(|_| "invalid error body")?)
     } else {
         Ok(reader.payload(flags)?)
     };
@@ -363,7 +371,7 @@ fn decode_response(body: &[u8]) -> Result<Frame<'_>, &'static str> {
 
 /// Checks that `raw` is valid JSON, since it is forwarded to clients verbatim.
 fn validate_json(raw: &str) -> Result<&str, &'static str> {
-    Scanner::new(raw).value().map(|()| raw).map_err(|_| "a payload is not JSON")
+    Scanner::new(raw).value().map(|()| raw).map_err(|_| "invalid JSON payload")
 }
 
 struct Reader<'a> {
@@ -372,7 +380,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8], &'static str> {
-        let (bytes, rest) = self.rest.split_at_checked(length).ok_or("unexpected end")?;
+        let (bytes, rest) = self.rest.split_at_checked(length).ok_or("unexpected end of frame")?;
         self.rest = rest;
         Ok(bytes)
     }
@@ -399,13 +407,13 @@ impl<'a> Reader<'a> {
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
-        let (bytes, rest) = self.rest.split_first_chunk().ok_or("unexpected end")?;
+        let (bytes, rest) = self.rest.split_first_chunk().ok_or("unexpected end of frame")?;
         self.rest = rest;
         Ok(*bytes)
     }
 
     fn text(&mut self, length: usize) -> Result<&'a str, &'static str> {
-        simdutf8::basic::from_utf8(self.take(length)?).map_err(|_| "a string is not UTF-8")
+        simdutf8::basic::from_utf8(self.take(length)?).map_err(|_| "invalid UTF-8")
     }
 
     fn short_str(&mut self) -> Result<&'a str, &'static str> {
@@ -415,12 +423,12 @@ impl<'a> Reader<'a> {
 
     /// Reads and validates a client or group name.
     fn name(&mut self) -> Result<&'a str, &'static str> {
-        validate_client_name(self.short_str()?).map_err(|_| "a name is not valid")
+        validate_client_name(self.short_str()?).map_err(|_| "invalid name")
     }
 
     /// Reads and validates a channel or service name, which share their syntax.
     fn channel(&mut self) -> Result<&'a str, &'static str> {
-        validate_channel_name(self.short_str()?).map_err(|_| "a channel's name is not valid")
+        validate_channel_name(self.short_str()?).map_err(|_| "invalid channel name")
     }
 
     fn long_str(&mut self) -> Result<&'a str, &'static str> {

@@ -76,10 +76,10 @@ pub enum RejectCode {
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     /// The length prefix exceeds the limit for handshake messages.
-    #[error("a handshake message of {0} bytes is over the limit of {MAX_MESSAGE}")]
+    #[error("handshake message of {0} bytes exceeds the limit of {MAX_MESSAGE}")]
     TooLong(usize),
     /// No key decrypts the message.
-    #[error("the other end has another secret, cluster name or protocol, or its message was altered")]
+    #[error("authentication failed: different secret, cluster name or protocol, or a corrupted message")]
     Unauthenticated,
     /// The message decrypts but cannot be parsed.
     #[error("unexpected message: {0}")]
@@ -88,7 +88,7 @@ pub enum HandshakeError {
     #[error("{1}")]
     Rejected(RejectCode, String),
     /// A record was altered, dropped, repeated or reordered.
-    #[error("record {0} is not what the other server sealed")]
+    #[error("record {0} failed authentication")]
     BadRecord(u64),
     /// The connection failed.
     #[error(transparent)]
@@ -128,24 +128,24 @@ impl Hello {
     fn validate(&self, me: &Member) -> Result<(), (RejectCode, String)> {
         let [oldest, newest] = PROTOCOL_VERSIONS;
         if self.protocol[0] > newest || self.protocol[1] < oldest {
-            let speaks = format!("speaks versions {oldest} to {newest} of the protocol between servers");
-            return Err((RejectCode::VersionMismatch, format!("{} ({}) {speaks}", me.name, me.version)));
+            let supported = format!("supports link protocol versions {oldest} to {newest}");
+            return Err((RejectCode::VersionMismatch, format!("{} ({}) {supported}", me.name, me.version)));
         }
         if self.to != me.id {
-            return Err((RejectCode::WrongRunId, format!("this is {}, run {}", me.name, me.id)));
+            return Err((RejectCode::WrongRunId, format!("this is {} with run ID {}", me.name, me.id)));
         }
         // The name and version are displayed to users and embedded in messages.
         ClientName::parse(&self.from.name).map_err(|error| (RejectCode::BadMember, error.to_string()))?;
         let version = self.from.version.as_bytes();
         if version.is_empty() || version.len() > MAX_VERSION || !version.iter().all(u8::is_ascii_graphic) {
-            let message = format!("a version is 1 to {MAX_VERSION} printable ASCII characters");
+            let message = format!("version must be 1 to {MAX_VERSION} printable ASCII characters");
             return Err((RejectCode::BadMember, message));
         }
         Ok(())
     }
 
     fn into_session(self, config: HandshakeConfig, noise: HandshakeState) -> Session {
-        let keys = Arc::new(noise.into_stateless_transport_mode().expect("both messages are done"));
+        let keys = Arc::new(noise.into_stateless_transport_mode().expect("handshake is complete"));
         let encryptor = Encryptor { keys: keys.clone(), next_nonce: 0, plaintext: Vec::new() };
         let is_plaintext = self.is_local && config.is_local;
         Session { peer: self.from, tls: self.tls, is_plaintext, encryptor, decryptor: Decryptor { keys, next_nonce: 0 } }
@@ -163,7 +163,7 @@ impl<'a> Initiator<'a> {
     /// Starts a handshake with the server whose run ID is `to`. Also returns the first message.
     pub fn new(config: HandshakeConfig<'a>, to: Uuid) -> Result<(Self, Vec<u8>), HandshakeError> {
         let key = config.keys.derive(KEY_LABEL).next().expect("a key ring is never empty");
-        let mut noise = builder(&key).build_initiator().expect("the pattern needs this key only");
+        let mut noise = builder(&key).build_initiator().expect("the pattern requires only a PSK");
         let hello = write(&mut noise, &Hello::new(config, to))?;
         Ok((Initiator { config, to, noise }, hello))
     }
@@ -175,9 +175,10 @@ impl<'a> Initiator<'a> {
         let hello = response.and_then(|hello| hello.validate(self.config.me).map(|()| hello));
         let hello = hello.map_err(|(code, message)| HandshakeError::Rejected(code, message))?;
         if hello.from.id != self.to {
-            return Err(HandshakeError::Rejected(RejectCode::WrongRunId, format!("run {} has answered", hello.from.id)));
+            return Err(HandshakeError::Rejected(RejectCode::WrongRunId, format!("unexpected responder with run ID {}", hello.from.id)));
         }
-        let (mut session, mut proof) = (hello.into_session(self.config, self.noise), Vec::new());
+        let mut session = hello.into_session(self.config, self.noise);
+        let mut proof = Vec::new();
         session.encryptor.finish_record(&mut proof);
         Ok((session, proof))
     }
@@ -200,7 +201,7 @@ impl Responder {
         // An unauthenticated client costs only a few hashes per secret. The expensive key exchange
         // happens when the response is written.
         let mut attempts = config.keys.derive(KEY_LABEL).map(|key| {
-            let mut noise = builder(&key).build_responder().expect("the pattern needs this key only");
+            let mut noise = builder(&key).build_responder().expect("the pattern requires only a PSK");
             read::<Hello>(&mut noise, hello).map(|hello| (noise, hello))
         });
         let attempt = attempts.find(|attempt| !matches!(attempt, Err(HandshakeError::Unauthenticated)));
@@ -219,8 +220,8 @@ impl Responder {
 }
 
 fn builder(key: &[u8; 32]) -> Builder<'_> {
-    let pattern = NOISE_PATTERN.parse().expect("snow has this pattern");
-    Builder::new(pattern).psk(0, key).expect("it is the only key")
+    let pattern = NOISE_PATTERN.parse().expect("snow supports the pattern");
+    Builder::new(pattern).psk(0, key).expect("PSK slot 0 is unset")
 }
 
 fn write(noise: &mut HandshakeState, body: &impl Serialize) -> Result<Vec<u8>, HandshakeError> {
@@ -292,7 +293,7 @@ impl Encryptor {
         let start = out.len();
         out.resize(start + PREFIX_LEN + self.plaintext.len() + TAG_LEN, 0);
         let result = self.keys.write_message(self.next_nonce, &self.plaintext, &mut out[start + PREFIX_LEN..]);
-        result.expect("the buffer has room, and no link sends 2^64 records");
+        result.expect("the buffer is large enough and the nonce cannot overflow");
         put_length(&mut out[start..]);
         self.next_nonce += 1;
         self.plaintext.clear();

@@ -34,7 +34,9 @@ const BEACON_AAD: &[u8] = b"hubbub beacon 1";
 ///
 /// `runtime_dir` is `None` if servers discover each other through the database.
 pub fn start(driver: &Arc<Driver>, runtime_dir: Option<&RuntimeDir>, config: &ClusterConfig) -> io::Result<()> {
-    config.join.iter().for_each(|addr| driver.join(addr.to_string()));
+    for addr in &config.join {
+        driver.join(addr.to_string());
+    }
     if let Some(runtime_dir) = runtime_dir {
         rt::spawn(watch_runtime_dir(driver.clone(), runtime_dir.clone()));
     }
@@ -65,7 +67,7 @@ pub async fn wait_for_links(driver: &Driver, expected: &[String], config: &Clust
             return;
         }
         if rt::timeout_at(deadline, changed).await.is_none() {
-            log::info!(linked = peers.len(), missing:? = missing; "not all other servers answer yet");
+            log::info!(linked = peers.len(), missing:? = missing; "not all peers are linked yet");
             driver.servers.started_without_all_links.store(true, Ordering::Relaxed);
             return;
         }
@@ -109,7 +111,9 @@ async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeDir) {
     loop {
         let peers = local_peers(&driver, &runtime_dir).await;
         let addrs = peers.iter().filter_map(|run_file| run_file.ready.peer_addr.map(on_loopback));
-        addrs.for_each(|addr| driver.add_seed(addr));
+        for addr in addrs {
+            driver.add_seed(addr);
+        }
         rt::sleep(RESCAN_INTERVAL).await;
     }
 }
@@ -119,7 +123,7 @@ async fn watch_runtime_dir(driver: Arc<Driver>, runtime_dir: RuntimeDir) {
 pub async fn local_peers(driver: &Driver, runtime_dir: &RuntimeDir) -> Vec<RunFile> {
     let (dir, cluster) = (runtime_dir.clone(), driver.cluster.clone());
     let mut peers = rt::unblock(move || dir.running_in_cluster(&cluster)).await.unwrap_or_else(|e| {
-        log::warn!(error:% = e; "cannot read the run folder");
+        log::warn!(error:% = e; "cannot read the runtime directory");
         Vec::new()
     });
     peers.retain(|run_file| run_file.id != driver.servers.id.to_string() && run_file.ready.database.is_none());

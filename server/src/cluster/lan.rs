@@ -163,18 +163,18 @@ pub mod beacon {
             let valid = encode("hubbub", Uuid::from_u128(7), SocketAddr::from(([192, 0, 2, 7], 7412)));
             assert!(parse(&valid).is_some());
             for length in 0..valid.len() - "hubbub".len() + 1 {
-                assert_eq!(parse(&valid[..length]), None, "cut at {length}");
+                assert_eq!(parse(&valid[..length]), None, "truncated to {length} bytes");
             }
             let parse_with_byte = |index: usize, byte: u8| {
                 let mut corrupted = valid.clone();
                 corrupted[index] = byte;
                 parse(&corrupted)
             };
-            assert_eq!(parse_with_byte(6, 2), None, "another version");
-            assert_eq!(parse_with_byte(23, 5), None, "another family");
-            assert_eq!(parse_with_byte(24, 239), None, "a group");
-            assert_eq!(parse_with_byte(30, b' '), None, "no cluster's name");
-            assert_eq!(parse(&[valid, vec![b'x'; MAX_NAME_BYTES]].concat()), None, "too long a name");
+            assert_eq!(parse_with_byte(6, 2), None, "unknown version");
+            assert_eq!(parse_with_byte(23, 5), None, "unknown address family");
+            assert_eq!(parse_with_byte(24, 239), None, "multicast address");
+            assert_eq!(parse_with_byte(30, b' '), None, "invalid cluster name");
+            assert_eq!(parse(&[valid, vec![b'x'; MAX_NAME_BYTES]].concat()), None, "cluster name too long");
             let no_port = encode("hubbub", Uuid::nil(), SocketAddr::from(([192, 0, 2, 7], 0)));
             assert_eq!(parse(&no_port), None);
         }
@@ -183,7 +183,7 @@ pub mod beacon {
         fn unspecified_address_resolves_to_datagram_source() {
             let seed_addr_of = |ip: [u8; 4]| {
                 let beacon = parse(&encode("hubbub", Uuid::nil(), SocketAddr::from((ip, 7412))));
-                beacon.expect("it is one").seed_addr(IpAddr::from([192, 0, 2, 9])).to_string()
+                beacon.expect("beacon is valid").seed_addr(IpAddr::from([192, 0, 2, 9])).to_string()
             };
             assert_eq!(seed_addr_of([0, 0, 0, 0]), "192.0.2.9:7412");
             assert_eq!(seed_addr_of([192, 0, 2, 7]), "192.0.2.7:7412");

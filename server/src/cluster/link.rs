@@ -61,7 +61,7 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
         Some(Ok((session, early_data))) => run(driver.clone(), socket, session, early_data, true).await,
         Some(Err(handshake::HandshakeError::Rejected(code, message))) => report_failure(DialError::Rejected(code, message)),
         Some(Err(error)) => {
-            log::debug!(addr:% = addr; "no link: {error}");
+            log::debug!(addr:% = addr; "handshake failed: {error}");
             report_failure(DialError::Unreachable)
         }
         None => report_failure(DialError::Unreachable),
@@ -75,7 +75,7 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
 pub async fn accept(driver: &Arc<Driver>, socket: Socket, addr: SocketAddr) -> Option<(Session, Socket, Vec<u8>)> {
     let (me, is_local) = (driver.me(), is_local(&socket));
     if !is_local && !driver.keys.has_secret() {
-        log::debug!(addr:% = addr; "refused a link from another machine: this server has no cluster secret");
+        log::debug!(addr:% = addr; "rejected a link from another host: this server has no cluster secret");
         return None;
     }
     let config = HandshakeConfig { keys: &driver.keys, me: &me, is_local, tls: driver.servers.fingerprint() };
@@ -92,11 +92,11 @@ pub async fn accept(driver: &Arc<Driver>, socket: Socket, addr: SocketAddr) -> O
     match rt::timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, exchange).await? {
         Ok((session, early_data)) => Some((session, socket, early_data)),
         Err(handshake::HandshakeError::Rejected(_, message)) => {
-            log::info!(addr:% = addr; "refused a server: {message}");
+            log::info!(addr:% = addr; "rejected a peer: {message}");
             None
         }
         Err(error) => {
-            log::debug!(addr:% = addr; "no link: {error}");
+            log::debug!(addr:% = addr; "handshake failed: {error}");
             None
         }
     }
@@ -210,7 +210,7 @@ pub async fn run(driver: Arc<Driver>, socket: Socket, session: Session, mut earl
         None
     } else {
         if let Err(e) = decryptor.decrypt(&mut early_data, &mut bytes) {
-            return log::debug!(server = member.name.as_str(); "a link ended: {e}");
+            return log::debug!(server = member.name.as_str(); "link closed: {e}");
         }
         let write_state = WriteState { encryptor, total_sent: 0, out: Vec::new(), sent: 0 };
         Some((Mutex::new(write_state), Mutex::new(ReadState { decryptor, received: early_data })))
@@ -224,7 +224,7 @@ pub async fn run(driver: Arc<Driver>, socket: Socket, session: Session, mut earl
     driver.on_handshake(&peer, outbound).await;
     let mut reader = LinkReader { driver: driver.clone(), peer: peer.clone(), bytes };
     let reason = reader.run().await;
-    log::debug!(server = &*peer.name, link = link_id; "a link ended: {reason}");
+    log::debug!(server = &*peer.name, link = link_id; "link closed: {reason}");
     peer.close();
     driver.on_link_lost(&peer).await;
 }
@@ -244,7 +244,7 @@ impl LinkReader {
             if let Err(reason) = self.process_frames().await {
                 return reason;
             }
-            let Some(stream) = peer.stream() else { return "the stream is gone".into() };
+            let Some(stream) = peer.stream() else { return "link has no stream".into() };
             poll_fn(|context| {
                 peer.task.register(context.waker());
                 if peer.outbox.is_overflowed() {
@@ -254,12 +254,12 @@ impl LinkReader {
             })
             .await;
             if peer.outbox.is_overflowed() {
-                log::warn!(server = &*peer.name; "the server reads too slowly; replacing the link");
-                return "the other server reads too slowly".into();
+                log::warn!(server = &*peer.name; "peer reads too slowly; replacing the link");
+                return "peer reads too slowly".into();
             }
             self.bytes.reserve(if self.bytes.len() >= READ_SIZE { LARGE_READ_SIZE } else { READ_SIZE });
             match stream.try_read(&mut self.bytes) {
-                Ok(0) => return "closed by the other server".into(),
+                Ok(0) => return "closed by peer".into(),
                 Ok(_) => peer.last_received_ms.store(self.driver.clock_ms(), Ordering::Relaxed),
                 Err(e) if matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
                 Err(e) => return e.to_string(),

@@ -285,7 +285,9 @@ fn to_messages<'a>(
     if records.peek().is_none() {
         return (Vec::new(), None);
     }
-    let (expired_before, mut expired, mut bytes) = (hub.expired_before(&channel.name, turn.now), None, 0);
+    let expired_before = hub.expired_before(&channel.name, turn.now);
+    let mut expired = None;
+    let mut bytes = 0;
     let message = |(seq, record): (u64, Record<'_>)| {
         if record.at_ms < expired_before {
             expired = Some(record.hlc);
@@ -516,7 +518,9 @@ impl Merge for ClientsReply {
 
     fn retain(&mut self, is_visible: &VisibilityFilter<'_>) {
         self.clients.retain(|client| is_visible(SubjectKind::Person, &client.name));
-        self.clients.iter_mut().for_each(|client| client.channels.retain(|name| is_visible(SubjectKind::Channel, name)));
+        for client in &mut self.clients {
+            client.channels.retain(|name| is_visible(SubjectKind::Channel, name));
+        }
     }
 
     /// Sorts open clients first, oldest connection first, and then closed clients, most recently

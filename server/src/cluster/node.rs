@@ -96,7 +96,8 @@ pub struct Node {
 impl Node {
     /// Creates a node with no known members.
     pub fn new(me: Member, settings: Settings, now: Now) -> Node {
-        let (arbiter, has_secret) = (LinkArbiter::new(me.id), settings.keys.has_secret());
+        let arbiter = LinkArbiter::new(me.id);
+        let has_secret = settings.keys.has_secret();
         let membership = Membership::new(me, settings, now);
         Node {
             membership,
@@ -204,7 +205,9 @@ impl Node {
         self.drain_events(now);
         let expired = self.awaiting_refutation.iter().filter(|(_, (_, until))| *until <= now.instant);
         let expired: Vec<Uuid> = expired.map(|(id, _)| *id).collect();
-        expired.into_iter().for_each(|id| self.confirm_dead(now, id));
+        for id in expired {
+            self.confirm_dead(now, id);
+        }
         self.drain_events(now);
     }
 
@@ -311,7 +314,7 @@ impl Node {
 fn name_conflict_message(earlier: &Member) -> String {
     let Member { name, pid, peer_addr, client_addr, .. } = earlier;
     format!(
-        "a server called {name} is in the cluster already (pid {pid}, clients at {client_addr}, servers at \
-         {peer_addr}); give this one another name with --name"
+        "a server named {name} is already in the cluster (pid {pid}, client address {client_addr}, \
+         peer address {peer_addr}); choose a different name with --name"
     )
 }

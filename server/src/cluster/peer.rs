@@ -148,8 +148,12 @@ impl Replicas {
         };
         let patterns = missing(TableKind::Interest, self.interest.keys().cloned().collect());
         let services = missing(TableKind::Services, self.services.keys().cloned().collect());
-        patterns.iter().for_each(|key| drop(self.interest.set(key, None)));
-        services.iter().for_each(|key| drop(self.services.set(key, None)));
+        for key in &patterns {
+            self.interest.set(key, None);
+        }
+        for key in &services {
+            self.services.set(key, None);
+        }
         (patterns, services)
     }
 }

@@ -156,9 +156,12 @@ mod tests {
     #[test]
     fn only_default_port_falls_back() {
         let fake_bind = |in_use: &'static [u16]| {
-            move |addr: SocketAddr| match in_use.contains(&addr.port()) {
-                true => Err(io::ErrorKind::AddrInUse.into()),
-                false => Ok(addr.port()),
+            move |addr: SocketAddr| {
+                if in_use.contains(&addr.port()) {
+                    Err(io::ErrorKind::AddrInUse.into())
+                } else {
+                    Ok(addr.port())
+                }
             }
         };
         let choice = |is_default| MaybeDefault { value: addr("127.0.0.1:7411"), is_default };
@@ -178,7 +181,7 @@ mod tests {
         assert_eq!(
             bind_choice(&choice(true), unavailable).unwrap_err().kind(),
             io::ErrorKind::AddrNotAvailable,
-            "only taken ports are skipped"
+            "only AddrInUse triggers a fallback"
         );
     }
 

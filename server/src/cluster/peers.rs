@@ -202,7 +202,10 @@ impl Peers {
             send(peer, &Control::SnapshotEnd, turn);
             send(peer, &tables.heartbeat(hub, self.clock_us(turn.now), turn.now), turn);
             let heartbeat = snapshot.take().and_then(|snapshot| snapshot.pending_heartbeat);
-            return heartbeat.into_iter().for_each(|sent_us| acknowledge(hub, peer, sent_us, turn));
+            if let Some(sent_us) = heartbeat {
+                acknowledge(hub, peer, sent_us, turn);
+            }
+            return;
         };
         turn.consume_budget(ROW_COST * rows.len().max(1));
         // Rows that have not been replicated yet must go to all peers.
@@ -318,7 +321,9 @@ impl Peers {
             let mut bytes = Vec::new();
             frame::encode_batch(batch, Audience { ungrouped: true, groups: &[] }, &mut bytes);
             let block = EncodedBlock::new(Block::from(bytes));
-            self.list.read().iter().for_each(|peer| enqueue(peer, &block, turn));
+            for peer in self.list.read().iter() {
+                enqueue(peer, &block, turn);
+            }
         }
     }
 
@@ -340,7 +345,9 @@ impl Peers {
         let peers = self.all();
         // The digests are meaningless to a peer that is still receiving a snapshot.
         let synced = peers.iter().filter(|peer| peer.snapshot.lock().is_none());
-        synced.for_each(|peer| enqueue(peer, &heartbeat, turn));
+        for peer in synced {
+            enqueue(peer, &heartbeat, turn);
+        }
     }
 
     fn broadcast_rows(&self, rows: &[Row], turn: &mut TurnContext) {
@@ -351,7 +358,9 @@ impl Peers {
 
     fn broadcast(&self, control: &Control, turn: &mut TurnContext) {
         let block = encode(control);
-        self.list.read().iter().for_each(|peer| enqueue(peer, &block, turn));
+        for peer in self.list.read().iter() {
+            enqueue(peer, &block, turn);
+        }
     }
 
     /// Processes a frame from a peer.
@@ -376,10 +385,14 @@ impl Peers {
             Frame::Response { id, result } => self.services.on_peer_reply(hub, peer.key, id, result, turn),
             Frame::Control(Control::Rows(rows)) => {
                 turn.consume_budget(ROW_COST * rows.len());
-                rows.into_iter().for_each(|row| self.apply_row(hub, peer, row, turn));
+                for row in rows {
+                    self.apply_row(hub, peer, row, turn);
+                }
             }
             Frame::Control(Control::Changed(hints)) => {
-                hints.iter().for_each(|hint| self.hints.notify_local(hint))
+                for hint in &hints {
+                    self.hints.notify_local(hint);
+                }
             }
             Frame::Control(Control::NatsAddr(addr)) => {
                 let _ = peer.nats_addr.set(addr);
@@ -412,7 +425,7 @@ impl Peers {
                     // Request only one resync. The next snapshot sets `is_complete` again.
                     replicas.is_complete = false;
                     drop(replicas);
-                    log::warn!(server = &*peer.name; "the copies of its tables differ; requested a snapshot");
+                    log::warn!(server = &*peer.name; "table digests differ; requesting a snapshot");
                     send(peer, &Control::Resync, turn);
                 }
             }
@@ -429,7 +442,7 @@ impl Peers {
             }
             Frame::Control(Control::Resync) => self.begin_snapshot(hub, peer, turn),
             Frame::Control(Control::Leaving) => {
-                log::info!(server = &*peer.name; "about to stop");
+                log::info!(server = &*peer.name; "peer is shutting down");
                 peer.leaving_received.store(true, Ordering::Relaxed);
                 notify_gap(hub, &peer.name, "it stops", peer.confirm(u64::MAX), turn);
             }
@@ -506,11 +519,14 @@ impl Peers {
         patterns: impl Iterator<Item = &'a String>,
         services: impl Iterator<Item = &'a String>,
     ) {
-        let (remote, server): (Arc<dyn Remote>, Arc<dyn RemoteServer>) = (peer.clone(), peer.clone());
+        let remote: Arc<dyn Remote> = peer.clone();
+        let server: Arc<dyn RemoteServer> = peer.clone();
         for pattern in patterns.filter_map(|key| Pattern::parse(key).ok()) {
             hub.channels.set_remote(&pattern, &remote, None);
         }
-        services.for_each(|name| self.services.set_remote(name, &server, None));
+        for name in services {
+            self.services.set_remote(name, &server, None);
+        }
     }
 }
 
@@ -652,7 +668,7 @@ fn deliver_range(
             receivers
         }
         Err(error) => {
-            log::debug!(server = &*peer.name; "cannot deliver a message from it: {error}");
+            log::debug!(server = &*peer.name; "cannot deliver a forwarded message: {error}");
             0
         }
     }

@@ -288,7 +288,7 @@ fn deliver_forwarded(
     if validate_client_name(from).is_err()
         || matches!(payload, Payload::Json(raw) if Scanner::new(raw).value().is_err())
     {
-        return Err(ProtocolError::new(Code::BadArgument, "the message is not valid"));
+        return Err(ProtocolError::new(Code::BadArgument, "invalid direct message"));
     }
     let at = Timestamp::from_unix_ms(*at_ms);
     let direct = DirectRef { from, origin, at: at.as_str(), payload };
@@ -303,6 +303,6 @@ fn no_such_client(hub: &Hub, name: &str) -> ProtocolError {
     let server = &hub.name;
     ProtocolError::new(
         Code::NoSuchClient,
-        format!("no client called {name} is connected to {server}; the command clients lists all"),
+        format!("no client named {name} is connected to {server}; use clients to list them"),
     )
 }

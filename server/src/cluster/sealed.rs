@@ -30,30 +30,30 @@ const WINDOW_SIZE: u64 = 1024;
 /// The reason for rejecting a gossip packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PacketError {
-    #[error("the packet is too short")]
+    #[error("packet is too short")]
     TooShort,
-    #[error("the packet is too long")]
+    #[error("packet is too long")]
     TooLong,
-    #[error("the packet uses another version of the protocol: upgrade the older server")]
+    #[error("unsupported packet version: upgrade the older server")]
     VersionMismatch,
     /// No key in the ring decrypts the packet.
-    #[error("the packet has another secret or cluster name, or was altered on the way")]
+    #[error("cannot decrypt packet: different secret or cluster name, or corrupted in transit")]
     Unauthenticated,
     /// The sender is not registered in this server's database.
-    #[error("the sender is not registered in this database")]
+    #[error("sender is not registered in this database")]
     Unregistered,
     /// The packet is a duplicate or precedes the sender's replay window.
-    #[error("the packet is a duplicate or too old")]
+    #[error("packet is a duplicate or too old")]
     Replayed,
     /// The timestamp in the sender's first packet is too far from the local clock.
-    #[error("the packet's time is too far from ours: compare the clocks of the two servers")]
+    #[error("packet timestamp is too far from the local time: check the clocks of both servers")]
     ClockSkew,
-    #[error("the packet is from another machine, which requires a cluster secret")]
+    #[error("packets from other hosts require a cluster secret")]
     NotLoopback,
     /// The packet decrypts but cannot be decoded.
-    #[error("the packet's content is invalid")]
+    #[error("malformed packet")]
     Malformed,
-    #[error("the packet is one of our own")]
+    #[error("packet was sent by this server")]
     FromSelf,
     /// The packet introduces new members, but the member limit has been reached.
     #[error("the cluster has too many members")]
@@ -239,9 +239,9 @@ impl ReplayWindow {
             if sequence - self.highest >= WINDOW_SIZE {
                 self.seen = [0; WINDOW_SIZE as usize / 64];
             } else {
-                (self.highest + 1..sequence).for_each(|between| {
-                    self.set(between, false);
-                });
+                for skipped in self.highest + 1..sequence {
+                    self.set(skipped, false);
+                }
             }
             self.highest = sequence;
             self.set(sequence, true);
@@ -277,7 +277,9 @@ impl ReplayFilter {
         }
         if self.windows.len() >= MAX_SENDERS {
             let least_recent = self.windows.iter().min_by_key(|(_, w)| w.last_used).map(|(run_id, _)| *run_id);
-            least_recent.map(|run_id| self.windows.remove(&run_id));
+            if let Some(run_id) = least_recent {
+                self.windows.remove(&run_id);
+            }
         }
         let mut window =
             ReplayWindow { highest: header.sequence, seen: [0; WINDOW_SIZE as usize / 64], last_used: self.clock };
@@ -341,7 +343,7 @@ mod tests {
         let both = ring(&["x", "swordfish"]);
         let all =
             keys.derive(b"a").chain(keys.derive(b"b")).chain(other.derive(b"a")).chain(both.derive(b"a"));
-        assert_eq!(all.collect::<BTreeSet<_>>().len(), 4, "only one of five has the same secret and purpose");
+        assert_eq!(all.collect::<BTreeSet<_>>().len(), 4, "exactly two of the five keys share their secret, cluster and purpose");
         assert_eq!(format!("{keys:?}"), r#"KeyRing { cluster: "lab", keys: 1, .. }"#);
         assert!(keys.has_secret());
         assert!(!ring(&[]).has_secret() && !ring(&[""]).has_secret());
@@ -364,12 +366,12 @@ mod tests {
         for n in 0..MAX_SENDERS as u64 + 10 {
             assert_eq!(filter.admit(PacketHeader { run_id: run_id(n), ..header(7) }, NOW), Ok(()));
             let result = filter.admit(PacketHeader { run_id: run_id(0), ..header(8 + n) }, NOW);
-            assert_eq!(result, Ok(()), "the active run stays");
+            assert_eq!(result, Ok(()), "the active sender is never evicted");
         }
         assert_eq!(filter.windows.len(), MAX_SENDERS);
         let replay = |filter: &mut ReplayFilter, n| filter.admit(PacketHeader { run_id: run_id(n), ..header(7) }, NOW);
         assert_eq!(replay(&mut filter, MAX_SENDERS as u64 + 9), Err(PacketError::Replayed));
-        assert_eq!(replay(&mut filter, 1), Ok(()), "forgotten, and with a similar clock");
+        assert_eq!(replay(&mut filter, 1), Ok(()), "the evicted sender is accepted as new");
     }
 
     proptest! {

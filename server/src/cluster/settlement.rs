@@ -274,7 +274,9 @@ impl LinkArbiter {
             self.links.remove(&other);
             self.actions.push_back(Action::Close { link: other, reason: LinkCloseReason::Replaced });
         }
-        (peer.reported_dead, peer.reported_suspect, peer.reported_conflict) = (false, false, None);
+        peer.reported_dead = false;
+        peer.reported_suspect = false;
+        peer.reported_conflict = None;
         if is_decider {
             self.actions.push_back(Action::Adopt { link });
         }

@@ -136,14 +136,18 @@ impl Driver {
                 if attempts == JOIN_ATTEMPTS_BEFORE_WARNING + 1 && driver.is_alone() {
                     log::warn!(
                         join = host_and_port.as_str(), cluster = driver.cluster.as_str();
-                        "no server of this cluster has answered there yet: is one running with the same --cluster, \
-                         and with the same database (--store) or, with --store memory, the same secret? Still trying"
+                        "no response from the join address; still retrying. Check that a server is running there with the \
+                         same --cluster, and with the same database (--store) or, for --store memory, the same secret"
                     );
                 }
                 match rt::resolve(host_and_port.clone()).await {
-                    Ok(addrs) => addrs.into_iter().for_each(|addr| driver.add_seed(addr)),
+                    Ok(addrs) => {
+                        for addr in addrs {
+                            driver.add_seed(addr);
+                        }
+                    }
                     Err(e) => {
-                        log::warn!(join = host_and_port.as_str(), error:% = e; "cannot resolve")
+                        log::warn!(join = host_and_port.as_str(), error:% = e; "cannot resolve join address")
                     }
                 }
                 rt::sleep(backoff.mul_f64(0.75 + fastrand::f64() / 2.0)).await;
@@ -181,7 +185,7 @@ impl Driver {
     /// Checks whether an authenticated peer may link.
     pub fn admit(self: &Arc<Self>, member: &Member) -> Result<(), (RejectCode, String)> {
         if self.leaving.load(Ordering::Acquire) {
-            return Err((RejectCode::Draining, format!("{} is about to stop", self.hub.name)));
+            return Err((RejectCode::Draining, format!("{} is shutting down", self.hub.name)));
         }
         let mut admitted = Ok(());
         self.with_node(|node, now| admitted = node.admit(now, member));
@@ -268,7 +272,7 @@ impl Driver {
                 break;
             }
             if rt::timeout_at(deadline, link_closed).await.is_none() {
-                log::warn!(left = self.links.lock().len(); "timed out before all links had ended");
+                log::warn!(remaining = self.links.lock().len(); "timed out waiting for links to close");
                 break;
             }
         }
@@ -309,23 +313,23 @@ impl Driver {
     /// as warnings.
     fn log_rejected_packet(&self, from: SocketAddr, error: &PacketError, now: Now) {
         let warning = match error {
-            PacketError::ClockSkew => "refused a server: its clock and this one differ by more than a minute",
+            PacketError::ClockSkew => "rejected a peer: its clock differs from this server's by more than a minute",
             PacketError::Unauthenticated => {
-                "a packet cannot be opened: its sender has another --cluster name, database or secret, or is not a server"
+                "cannot decrypt a packet: the sender has a different --cluster name, database or secret, or is not a server"
             }
             PacketError::Unregistered => {
                 self.unregistered_peer.notify(1);
-                return log::debug!(from:% = from, why:% = error; "refused a packet");
+                return log::debug!(from:% = from, error:% = error; "rejected a packet");
             }
-            _ => return log::debug!(from:% = from, why:% = error; "refused a packet"),
+            _ => return log::debug!(from:% = from, error:% = error; "rejected a packet"),
         };
         let mut last_warning = self.last_warning.lock();
         if last_warning.is_none_or(|last| now.instant.saturating_duration_since(last) >= WARNING_INTERVAL) {
             *last_warning = Some(now.instant);
             let interval_s = WARNING_INTERVAL.as_secs();
-            log::warn!(from:% = from; "{warning}; logging more of them at level debug for {interval_s} s");
+            log::warn!(from:% = from; "{warning}; further occurrences are logged at debug level for {interval_s} s");
         } else {
-            log::debug!(from:% = from, why:% = error; "refused a packet");
+            log::debug!(from:% = from, error:% = error; "rejected a packet");
         }
     }
 
@@ -352,43 +356,43 @@ impl Driver {
             }
             Effect::Activate { link } => {
                 let Some(peer) = self.link(link) else { return };
-                log::info!(server = &*peer.name, addr:% = peer.member.peer_addr; "linked");
+                log::info!(server = &*peer.name, addr:% = peer.member.peer_addr; "link established");
                 peers.activate(hub, &peer, turn);
                 link::spawn_backlog_task(self, &peer);
             }
             Effect::Close { link, reason } => {
                 let Some(peer) = self.link(link) else { return };
-                log::debug!(server = &*peer.name, link, why:? = reason; "closing a link");
+                log::debug!(server = &*peer.name, link, reason:? = reason; "closing link");
                 peer.close();
             }
             Effect::LinkLost { peer: id } => {
                 let Some(peer) = peers.get(id) else { return };
-                log::info!(server = &*peer.name; "lost the link");
+                log::info!(server = &*peer.name; "link lost");
                 peers.deactivate(hub, &peer, turn);
             }
             Effect::MemberUp(member) => {
                 let (name, origin) = (member.name.as_str(), member.origin());
-                log::info!(server = name, addr:% = member.peer_addr, pid = member.pid; "a server joined");
+                log::info!(server = name, addr:% = member.peer_addr, pid = member.pid; "server joined");
                 hub.announce_for(name, &SysEvent::ServerJoined { name, origin: &origin }, turn);
             }
             Effect::MemberDown { member, left } => {
                 let (name, origin) = (member.name.as_str(), member.origin());
                 let was_interrupted = peers.take_interrupted(member.id);
                 let (event, reason) = if left {
-                    log::info!(server = name; "a server left");
+                    log::info!(server = name; "server left");
                     if was_interrupted {
                         notify_gap(hub, name, "it stopped while it was out of reach", local_subscribers(hub), turn);
                     }
                     (SysEvent::ServerLeft { name, origin: &origin }, "server-left")
                 } else {
-                    log::warn!(server = name; "a server is down");
+                    log::warn!(server = name; "server is down");
                     notify_gap(hub, name, "it is down", local_subscribers(hub), turn);
                     (SysEvent::ServerDown { name, origin: &origin }, "server-lost")
                 };
                 peers.remove_server(hub, member.id, name, reason, turn);
                 hub.announce_for(name, &event, turn);
             }
-            Effect::Rejoined => log::warn!("the others had declared this server dead; it has rejoined"),
+            Effect::Rejoined => log::warn!("rejoined the cluster after peers declared this server dead"),
             Effect::Conflict { message, fatal } => {
                 log::error!("{message}");
                 if fatal {

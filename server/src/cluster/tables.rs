@@ -67,7 +67,9 @@ impl TableRow for ClientRow {
     fn digest(&self, hasher: &mut Fnv) {
         hasher.write_str(&self.name);
         hasher.write_u64(self.since_ms as u64);
-        self.account.iter().for_each(|account| hasher.write_str(account));
+        if let Some(account) = &self.account {
+            hasher.write_str(account);
+        }
     }
 }
 

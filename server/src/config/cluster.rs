@@ -84,8 +84,7 @@ impl Secret {
         let length = text.chars().count();
         if length < MIN_SECRET_CHARS {
             return Err(format!(
-                "a secret of {length} characters can be guessed: use {MIN_SECRET_CHARS} or more, for example from \
-                 `openssl rand -hex 32`"
+                "a secret of {length} characters is too weak; use at least {MIN_SECRET_CHARS}, for example from `openssl rand -hex 32`"
             ));
         }
         Ok(Secret(text.into()))
@@ -117,8 +116,7 @@ impl Resolver {
         let peer_listen = self.resolve_maybe_default("peer-listen", default_addr, parse, SocketAddr::to_string);
         if (lan || remote_seed.is_some()) && !is_external(peer_listen.value) {
             self.raw.warnings.push(format!(
-                "peer-listen is {}: servers on other machines cannot reach it; 0.0.0.0:{} would be \
-                 reachable",
+                "peer-listen is {}, which servers on other machines cannot reach; use 0.0.0.0:{} instead",
                 peer_listen.value,
                 peer_listen.value.port()
             ));
@@ -140,7 +138,7 @@ impl Resolver {
         let text = self.resolve("cluster-secret", None, |text| Secret::parse(text).map(Some), redact);
         match (from_file, text) {
             (Some(_), Some(_)) => {
-                let message = "it conflicts with --cluster-secret-file: give one of the two";
+                let message = "conflicts with --cluster-secret-file; set only one of the two";
                 self.reject("cluster-secret", message.into());
                 Vec::new()
             }
@@ -161,7 +159,7 @@ fn parse_join_addrs(text: &str) -> ParseResult<Vec<JoinAddr>> {
     let addrs = text.split(',').map(|item| parse_join_addr(item.trim())).collect::<ParseResult<Vec<_>>>()?;
     if addrs.len() > MAX_JOIN_ADDRS {
         return Err(format!(
-            "{} addresses, and {MAX_JOIN_ADDRS} are the most: one is enough to find all others",
+            "too many addresses ({}): the limit is {MAX_JOIN_ADDRS}, and one is enough to discover the other servers",
             addrs.len()
         ));
     }
@@ -171,8 +169,7 @@ fn parse_join_addrs(text: &str) -> ParseResult<Vec<JoinAddr>> {
 fn parse_join_addr(text: &str) -> ParseResult<JoinAddr> {
     let invalid = || {
         format!(
-            "{}: a host or an IP address, with the peer port if it is not {DEFAULT_PEER_PORT}, such as \
-             beta.example:{DEFAULT_PEER_PORT}, 192.0.2.7 or [2001:db8::7]:{DEFAULT_PEER_PORT}",
+            "{}: expected a host name or IP address with an optional port, such as beta.example:{DEFAULT_PEER_PORT}, 192.0.2.7 or [2001:db8::7]:{DEFAULT_PEER_PORT}",
             quote(text)
         )
     };
@@ -197,7 +194,7 @@ fn parse_join_addr(text: &str) -> ParseResult<JoinAddr> {
     };
     let ip: Option<IpAddr> = host.parse().ok();
     if ip.is_some_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
-        return Err(format!("{} is not a server's address: give the address of one server", quote(text)));
+        return Err(format!("{} is not a unicast address; specify the address of one server", quote(text)));
     }
     if ip.is_none() && !is_host_name(host) {
         return Err(invalid());
@@ -237,7 +234,7 @@ fn read_secrets(path: &Path) -> ParseResult<Vec<Secret>> {
     let mut bytes = Vec::new();
     file.take(MAX_SECRET_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(read_error)?;
     if bytes.len() as u64 > MAX_SECRET_FILE_BYTES {
-        return Err(format!("{path_text} is over 64KiB: it is not a file of secrets"));
+        return Err(format!("{path_text} is too large for a secret file: the limit is 64KiB"));
     }
     let text = String::from_utf8(bytes).map_err(|_| format!("{path_text} is not UTF-8"))?;
     let mut secrets = Vec::new();
@@ -249,9 +246,9 @@ fn read_secrets(path: &Path) -> ParseResult<Vec<Secret>> {
         secrets.push(Secret::parse(line).map_err(|error| format!("{path_text}:{}: {error}", index + 1))?);
     }
     match secrets.len() {
-        0 => Err(format!("{path_text} holds no secret: write one per line, of {MIN_SECRET_CHARS} characters or more")),
+        0 => Err(format!("{path_text} contains no secret; write one per line, at least {MIN_SECRET_CHARS} characters long")),
         1..=MAX_SECRETS => Ok(secrets),
-        count => Err(format!("{path_text} holds {count} secrets, and {MAX_SECRETS} are the most")),
+        count => Err(format!("{path_text} contains {count} secrets; the limit is {MAX_SECRETS}")),
     }
 }
 
@@ -295,9 +292,9 @@ mod tests {
             assert!(parse_join_addrs(text).unwrap_err().contains("such as beta.example:7412"), "{text}");
         }
         for text in ["0.0.0.0", "[::]:1", "224.0.0.1:1"] {
-            assert!(parse_join_addrs(text).unwrap_err().contains("not a server's address"), "{text}");
+            assert!(parse_join_addrs(text).unwrap_err().contains("not a unicast address"), "{text}");
         }
-        assert!(parse_join_addrs("a,".repeat(65).trim_end_matches(',')).unwrap_err().contains("64 are the most"));
+        assert!(parse_join_addrs("a,".repeat(65).trim_end_matches(',')).unwrap_err().contains("the limit is 64"));
         let is_remote = |text: &str| parse_join_addrs(text).unwrap()[0].is_remote();
         assert!(!is_remote("localhost") && !is_remote("127.0.0.1:1") && !is_remote("[::1]") && !is_remote("[::ffff:127.0.0.1]"));
         assert!(is_remote("beta") && is_remote("192.0.2.7"));
@@ -330,12 +327,12 @@ mod tests {
         assert!(error.contains("mode 640") && error.contains("chmod 600"), "{error}");
         let error = read(b"# one\nshort", 0o600).unwrap_err();
         assert!(error.contains("secrets:2: a secret of 5 characters") && !error.contains("short"), "{error}");
-        assert!(read(b"# none\n", 0o400).unwrap_err().contains("holds no secret"));
+        assert!(read(b"# none\n", 0o400).unwrap_err().contains("contains no secret"));
         assert!(read(b"\xff", 0o600).unwrap_err().contains("UTF-8"));
-        assert!(read(&[b'#'; 65 << 10], 0o600).unwrap_err().contains("over 64KiB"));
+        assert!(read(&[b'#'; 65 << 10], 0o600).unwrap_err().contains("the limit is 64KiB"));
         assert!(read("0123456789abcdef\n".repeat(17).as_bytes(), 0o600)
             .unwrap_err()
-            .contains("16 are the most"));
+            .contains("the limit is 16"));
         assert!(read_secrets(dir.path()).unwrap_err().contains("not a file"));
         assert!(read_secrets(&dir.path().join("absent")).unwrap_err().contains("No such file"));
     }

@@ -15,8 +15,7 @@ impl Resolver {
         for (protocol, addr) in &listeners {
             if is_external(*addr) && !insecure {
                 let message = format!(
-                    "{}={addr} can be reached from other machines, and its clients do not authenticate: \
-                     listen on 127.0.0.1, or add --insecure if you trust the whole network",
+                    "{}={addr} is reachable from other machines, but the protocol has no authentication; listen on 127.0.0.1, or add --insecure if the whole network is trusted",
                     protocol.name
                 );
                 self.reject("legacy", message);
@@ -39,7 +38,7 @@ fn parse_listeners(text: &str) -> ParseResult<Listeners> {
             item => {
                 let (protocol, addr) = parse_listener(item)?;
                 if is_listed(&listeners, protocol.name) {
-                    return Err(format!("{} is listed twice: it has one address", protocol.name));
+                    return Err(format!("{} is listed twice, but can have only one address", protocol.name));
                 }
                 listeners.push((protocol, addr));
             }
@@ -58,7 +57,7 @@ fn parse_listener(text: &str) -> ParseResult<(&'static LegacyProtocol, SocketAdd
     let (name, addr) = text.split_once('=').map_or((text, None), |(name, addr)| (name, Some(addr)));
     let protocol = LEGACY_PROTOCOLS.iter().find(|protocol| protocol.name == name.trim()).ok_or_else(|| {
         let names = LEGACY_PROTOCOLS.map(|protocol| protocol.name).join(", ");
-        format!("{}: there is no such system; there are {names}, and all", quote(name.trim()))
+        format!("{}: unknown legacy protocol; expected {names} or all", quote(name.trim()))
     })?;
     let addr = match addr.map(str::trim) {
         None => protocol.addr(),
@@ -93,7 +92,7 @@ mod tests {
         );
         assert_eq!(normalize("none"), Ok("none".into()));
         assert!(normalize("blob,blob=1").expect_err("twice").contains("twice"));
-        assert!(normalize("blubb").expect_err("unknown").contains("there are blob"));
+        assert!(normalize("blubb").expect_err("unknown").contains("expected blob"));
         assert!(normalize("blob=x").expect_err("no address").contains("127.0.0.1:9500"));
     }
 }

@@ -248,40 +248,36 @@ pub fn command() -> Command {
         .version(env!("CARGO_PKG_VERSION"))
         .about(ABOUT)
         .after_long_help(AFTER_LONG_HELP)
-        .after_help("`hubbubd --help` shows more: environment variables, the configuration file, and examples.")
+        .after_help("See `hubbubd --help` for all options, environment variables, the configuration file and examples.")
         .args(args(|_| true))
         .subcommand(
             Command::new("check")
-                .about("Check the configuration and print every value and where it comes from")
+                .about("Validate the configuration and print every setting and its source")
                 .after_help(
-                    "Exit codes: 0 the configuration is valid, 2 it is not. With --database: 0 the database is good, 1 it \
-                     is damaged, 2 it cannot be read.",
+                    "Exit codes: 0 valid, 2 invalid. With --database: 0 intact, 1 damaged, 2 unreadable.",
                 )
                 .arg(flag("json", "Print JSON"))
-                .arg(flag(CHECK_DATABASE, "Check the database instead, also while the hub runs").long("database"))
+                .arg(flag(CHECK_DATABASE, "Check the database instead; works while the server runs").long("database"))
                 .args(args(|option| option.name != "database")),
         )
         .subcommand(
             Command::new("backup")
-                .about("Copy the database to a new file, also while the hub runs")
+                .about("Back up the database to a new file; works while the server runs")
                 .after_help(
-                    "To restore the copy, run `hubbubd shutdown --all`, and put it into the data folder as hubbub.db; remove \
-                     hubbub.db-wal and hubbub.db-shm there.\n\n\
-                     Example: hubbubd backup /backup/hubbub-$(date +%F).db\n\n\
-                     Exit codes: 0 the copy is complete, 2 there is none.",
+                    "To restore a backup, run `hubbubd shutdown --all`, copy the backup to hubbub.db in the data directory, and delete hubbub.db-wal and hubbub.db-shm.\n\nExample: hubbubd backup /backup/hubbub-$(date +%F).db\n\nExit codes: 0 success, 2 failure.",
                 )
                 .arg(
                     Arg::new("file")
                         .value_name("FILE")
                         .required(true)
                         .value_parser(clap::value_parser!(std::path::PathBuf))
-                        .help("The copy, which must not exist yet"),
+                        .help("Destination file, which must not exist"),
                 )
                 .args(args(|option| option.is_selector)),
         )
         .subcommand(
             Command::new("migrate")
-                .about("Merge the databases of stopped servers, or copy a hub to PostgreSQL or back")
+                .about("Merge the databases of stopped servers, or copy data to or from PostgreSQL")
                 .after_help(
                     "Stop all servers first with `hubbubd shutdown --all`. Select the hub with --config, \
                      --cluster or --data-dir. The PostgreSQL password can be set in PGPASSWORD. Source \
@@ -298,72 +294,69 @@ pub fn command() -> Command {
                         .num_args(0..)
                         .value_parser(clap::value_parser!(std::path::PathBuf))
                         .help(
-                            "Data directories of an earlier version to merge, or with --from, those of the other servers \
-                             [default: this user's default ones]",
+                            "Data directories from an earlier version to merge; with --from, the data directories of the other servers [default: this user's default directories]",
                         ),
                 )
-                .arg(Arg::new("to").long("to").value_name("URL").help("Then copy hubbub.db to this empty database"))
+                .arg(Arg::new("to").long("to").value_name("URL").help("After merging, copy hubbub.db to this empty PostgreSQL database"))
                 .arg(
                     Arg::new("from")
                         .long("from")
                         .value_name("URL")
                         .conflicts_with("to")
-                        .help("Create a new hubbub.db from this database"),
+                        .help("Create a new hubbub.db from this PostgreSQL database"),
                 )
                 .args(args(|option| ["name", "cluster", "data-dir"].contains(&option.name))),
         )
         .subcommand(
             Command::new("rotate-secret")
-                .about("Replace the cluster secret in the database, while the servers run")
+                .about("Replace the cluster secret in the database; works while the servers run")
                 .args(args(|option| ["cluster", "data-dir", "run-dir", "store"].contains(&option.name))),
         )
         .subcommand(
             Command::new("status")
-                .about("Show whether a hub is running, and its state; if several are, the state of each")
-                .after_help("Exit codes: 0 running, 1 not running, 2 wrong usage, 3 running but not answering.")
+                .about("Show the status of the running servers")
+                .after_help("Exit codes: 0 running, 1 not running, 2 invalid usage, 3 running but not responding.")
                 .arg(flag("json", "Print JSON"))
                 .args(args(|option| option.is_selector)),
         )
         .subcommand(
             Command::new("shutdown")
-                .about("Stop a running server and wait until it has ended")
+                .about("Stop a running server and wait for it to exit")
                 .after_help(
-                    "Without options, it stops the server in the default data folder, or else the only one that runs. Choose \
-                     another with --name.\n\n\
-                     Exit codes: 0 stopped, 1 none was running, 2 wrong usage, 4 still running.",
+                    "By default, stops the server in the default data directory, or else the only running server. Select another with --name.\n\nExit codes: 0 stopped, 1 not running, 2 invalid usage, 4 still running.",
                 )
-                .arg(flag("all", "Stop all servers of its cluster on this machine"))
+                .arg(flag("all", "Stop all of the cluster's servers on this machine"))
                 .arg(
                     Arg::new("timeout")
                         .long("timeout")
                         .value_name("DURATION")
                         .value_parser(|text: &str| super::values::unbounded_duration(text))
                         .default_value("15s")
-                        .help("How long to wait until a server has ended"),
+                        .help("How long to wait for each server to exit"),
                 )
                 .args(args(|option| option.is_selector)),
         )
         .subcommand(
             Command::new("config")
-                .about("Print a configuration file with all options, each commented out")
+                .about("Print an example configuration file with all options commented out")
                 .after_help("Example: hubbubd config > hubbubd.toml; hubbubd --config hubbubd.toml"),
         )
         .subcommand(
             Command::new("man")
-                .about("Print the manual page, of the server or of one of these commands")
+                .about("Print the man page of hubbubd or of a command")
                 .after_help("Example: hubbubd man | man -l -")
-                .arg(Arg::new("command").value_name("COMMAND").help("The command to print the page of")),
+                .arg(Arg::new("command").value_name("COMMAND").help("Command whose man page to print")),
         )
         .subcommand(
             Command::new("completions")
-                .about("Print a completion script for a shell")
+                .about("Print a shell completion script")
                 .after_help("Example: hubbubd completions fish > ~/.config/fish/completions/hubbubd.fish")
                 .arg(
                     Arg::new("shell")
                         .value_name("SHELL")
                         .required(true)
                         .value_parser(clap::value_parser!(clap_complete::Shell))
-                        .help("The shell"),
+                        .help("Shell to generate the script for"),
                 ),
         )
 }
@@ -373,8 +366,8 @@ fn args(include: impl Fn(&OptionSpec) -> bool) -> Vec<Arg> {
     let file = Arg::new(CONFIG)
         .long(CONFIG)
         .value_name("PATH")
-        .help("A TOML file with any of these options")
-        .long_help(format!("A TOML file with any of these options\n[env: {}]", env_var(CONFIG)));
+        .help("TOML configuration file")
+        .long_help(format!("TOML configuration file, which can set any of these options\n[env: {}]", env_var(CONFIG)));
     let options = OPTIONS.iter().filter(|option| include(option)).map(|option| {
         let arg = Arg::new(option.name)
             .long(option.name)

@@ -68,8 +68,7 @@ impl Resolver {
         let (base, is_temporary) = default_data_dir(host);
         if is_temporary && !self.is_set("data-dir") {
             self.raw.warnings.push(format!(
-                "neither XDG_DATA_HOME nor HOME is set: the data folder is {}, which may be deleted \
-                 when the machine restarts; choose another one with --data-dir",
+                "neither XDG_DATA_HOME nor HOME is set; using the data directory {}, which may be deleted on reboot. Choose another with --data-dir",
                 base.display()
             ));
             self.temporary_dir = Some(base.clone());

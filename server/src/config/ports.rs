@@ -17,7 +17,7 @@ impl Resolver {
             let addrs: Vec<SocketAddr> = self.resolve(protocol, Vec::new(), parse, |addrs| format_list(addrs));
             if let Some(addr) = addrs.iter().find(|addr| is_external(**addr) && !allow_external) {
                 let message = format!(
-                    "{addr} can be reached from other machines: add --tls self-signed, or --insecure"
+                    "{addr} is reachable from other machines; add --tls self-signed or --insecure"
                 );
                 self.reject(protocol, message);
             }

@@ -146,7 +146,7 @@ fn typo_warning(key: &str) -> Option<String> {
         return None;
     }
     let suggestion = closest_match(&as_name, names())?;
-    Some(format!("{key} is not read; is {} meant?", env_var(suggestion)))
+    Some(format!("unknown variable {key}; did you mean {}?", env_var(suggestion)))
 }
 
 /// Parses a configuration file, returning its options and any errors.
@@ -185,9 +185,9 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
             Some(text) => drop(values.insert(option.name, RawValue { text, source })),
             None => {
                 let expected = if option.many {
-                    "a string, or an array of strings"
+                    "expected a string or an array of strings"
                 } else {
-                    "a string, a whole number, true or false"
+                    "expected a string, an integer or a boolean"
                 };
                 errors.push(format!("{source}: {}: {expected}", option.name));
             }
@@ -199,11 +199,11 @@ fn from_file(path: &Path, text: &str) -> (BTreeMap<&'static str, RawValue>, Vec<
 fn unknown_key(key: &str, value: &DeValue<'_>) -> String {
     let quoted = quote(key);
     match closest_match(key, OPTIONS.iter().map(|option| option.name)) {
-        Some(suggestion) => format!("{quoted} is not an option; is {suggestion} meant?"),
+        Some(suggestion) => format!("{quoted} is not an option; did you mean {suggestion}?"),
         None if matches!(value, DeValue::Table(_)) => {
-            format!("{quoted} is not an option, and the file has no sections: write options as `key = value`")
+            format!("{quoted} is not an option, and sections are not supported; write options as `key = value`")
         }
-        None => format!("{quoted} is not an option; `hubbubd --help` lists them"),
+        None => format!("{quoted} is not an option; see `hubbubd --help`"),
     }
 }
 
@@ -238,12 +238,12 @@ mod tests {
     #[test]
     fn file_errors_carry_line_and_column() {
         let cases = [
-            ("ok = 1\n", "hub.toml:1:1: \"ok\" is not an option; `hubbubd --help` lists them"),
-            ("\n  max_queue = 1\n", "hub.toml:2:3: \"max_queue\" is not an option; is max-queue meant?"),
-            ("[limits]\nx = 1\n", "hub.toml:1:2: \"limits\" is not an option, and the file has no sections"),
-            ("name = ['a']\n", "hub.toml:1:8: name: a string, a whole number, true or false"),
-            ("join = ['a', 7]\n", "hub.toml:1:8: join: a string, or an array of strings"),
-            ("threads = 1.5\n", "hub.toml:1:11: threads: a string"),
+            ("ok = 1\n", "hub.toml:1:1: \"ok\" is not an option; see `hubbubd --help`"),
+            ("\n  max_queue = 1\n", "hub.toml:2:3: \"max_queue\" is not an option; did you mean max-queue?"),
+            ("[limits]\nx = 1\n", "hub.toml:1:2: \"limits\" is not an option, and sections are not supported"),
+            ("name = ['a']\n", "hub.toml:1:8: name: expected a string, an integer or a boolean"),
+            ("join = ['a', 7]\n", "hub.toml:1:8: join: expected a string or an array of strings"),
+            ("threads = 1.5\n", "hub.toml:1:11: threads: expected a string"),
             ("name = \"ø\" x\n", "hub.toml:1:12: "),
             ("threads = 1\nthreads = 2\n", "hub.toml:2:1: "),
             ("threads 1\n", "hub.toml:1:"),
@@ -256,13 +256,13 @@ mod tests {
             assert!(!errors[0].contains('\n') && errors[0].len() > start.len() - 1, "{errors:?}");
         }
         let (_, errors) = file("a = 1\nthreads = []\nb = 2\n");
-        assert_eq!(errors.len(), 3, "all are reported at once: {errors:?}");
+        assert_eq!(errors.len(), 3, "all errors should be reported: {errors:?}");
     }
 
     #[test]
     fn typos_in_variables_cause_warnings() {
         let warning = typo_warning("HUBBUB_MAX_QUEU").unwrap();
-        assert_eq!(warning, "HUBBUB_MAX_QUEU is not read; is HUBBUB_MAX_QUEUE meant?");
+        assert_eq!(warning, "unknown variable HUBBUB_MAX_QUEU; did you mean HUBBUB_MAX_QUEUE?");
         for key in
             ["HUBBUB_MAX_QUEUE", "HUBBUB_CONFIG", "HUBBUB_SERVER", "HUBBUB_COLOR_OF_SKY", "HOME", "HUBBUB"]
         {

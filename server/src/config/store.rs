@@ -37,8 +37,7 @@ impl FromStr for StoreConfig {
             "hubbub.db" => Ok(StoreConfig::Sqlite),
             "memory" => Ok(StoreConfig::Memory),
             url if PostgresUrl::has_scheme(url) => url.parse().map(Box::new).map(StoreConfig::Postgres),
-            _ => Err("it must be hubbub.db, memory or like postgres://USER@HOST/DATABASE; \
-                      to move the SQLite file, set --data-dir"
+            _ => Err("expected hubbub.db, memory or postgres://USER@HOST/DATABASE; to move the SQLite file, set --data-dir"
                 .to_owned()),
         }
     }
@@ -66,24 +65,22 @@ impl Resolver {
         // The options that imply peers on other machines, each with an explanation.
         let mut remote = Vec::new();
         if !peer_listen.is_default && is_external(peer_listen.value) {
-            remote.push(("peer-listen", format!("{} can be reached from other machines", peer_listen.value)));
+            remote.push(("peer-listen", format!("{} is reachable from other machines", peer_listen.value)));
         }
         if let Some(addr) = cluster.join.iter().find(|addr| addr.is_remote()) {
             remote.push(("join", format!("{addr} is on another machine")));
         }
         if cluster.lan {
-            remote.push(("lan", "it looks for servers on other machines".to_owned()));
+            remote.push(("lan", "multicast discovers servers on other machines".to_owned()));
         }
 
         let has_secret = !cluster.secrets.is_empty();
         let problem = match store {
             StoreConfig::Sqlite => Some(
-                "and servers on several machines cannot share an SQLite file: use --store postgres://… (`hubbubd migrate \
-                 --to` moves the data), or --store memory with --cluster-secret-file for live traffic only",
+                "but servers on different machines cannot share an SQLite file; use --store postgres://… (`hubbubd migrate --to` moves the data), or --store memory with --cluster-secret-file for live traffic only",
             ),
             StoreConfig::Memory if !has_secret => Some(
-                "and without a secret anyone who reaches the peer port can join the cluster: give all its servers the \
-                 same --cluster-secret-file",
+                "but without a secret, anyone who can reach the peer port can join the cluster; give all servers the same --cluster-secret-file",
             ),
             _ => None,
         };
@@ -95,7 +92,7 @@ impl Resolver {
 
         if !matches!(store, StoreConfig::Memory) {
             if has_secret {
-                let warning = "the cluster secret is ignored: servers with a database use the secret in it";
+                let warning = "ignoring the cluster secret: servers with a database use the secret stored there";
                 self.raw.warnings.push(warning.to_owned());
             }
             return store;

@@ -34,7 +34,7 @@ fn defaults_match_specification() {
     assert_eq!(config.listen.value.to_string(), hubbub_shared::DEFAULT_CLIENT_ADDR);
     assert_eq!(config.peer_listen.value.to_string(), "127.0.0.1:7412");
     assert_eq!((config.name.value.as_str(), config.threads, config.insecure), ("box.example", 1, false));
-    assert_eq!(config.workers, 3, "one of four cores is left to the sockets");
+    assert_eq!(config.workers, 3, "one of four cores is reserved for the executor");
     assert_eq!(config.data_dir.value, Path::new("/home/bob/.local/share/hubbub"));
     assert!(config.listen.is_default && config.peer_listen.is_default);
     assert!(config.name.is_default && config.data_dir.is_default);
@@ -96,7 +96,7 @@ fn flags_override_environment_which_overrides_file() {
         load_with(&["--name", "flag", "--insecure=false"], &variables).unwrap();
     assert_eq!((config.name.value.as_str(), config.threads, config.insecure), ("flag", 3, false));
     assert_eq!((config.limits.max_queue, config.limits.idle_timeout_s), (2 << 20, 120));
-    assert_eq!(config.limits.max_line, 64 << 10, "an empty variable counts as not given");
+    assert_eq!(config.limits.max_line, 64 << 10, "an empty variable counts as unset");
     let source = |name: &str| settings.iter().find(|s| s.name == name).unwrap().source.to_string();
     assert_eq!(source("name"), "flag");
     assert_eq!(source("threads"), "environment");
@@ -182,7 +182,7 @@ fn every_option_reports_errors_from_each_source() {
         // Errors must not echo secrets, even invalid ones.
         let expected = match name {
             "cluster-secret" => "a secret of 4 ".into(),
-            "store" => "it must be hubbub.db, memory or like postgres://".into(),
+            "store" => "expected hubbub.db, memory or postgres://".into(),
             _ => format!("\"{value}\""),
         };
         assert!(errors[0].starts_with(&format!("--{name}: {expected}")), "{errors:?}");
@@ -197,7 +197,7 @@ fn every_option_reports_errors_from_each_source() {
     }
     let all: Vec<String> = invalid.iter().map(|(name, value)| format!("--{name}={value}")).collect();
     let all: Vec<&str> = all.iter().map(String::as_str).collect();
-    assert_eq!(load_errors(&all, &[]).len(), invalid.len(), "all are reported at once");
+    assert_eq!(load_errors(&all, &[]).len(), invalid.len(), "all errors should be reported");
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn non_utf8_variable_is_rejected() {
 fn plaintext_external_listener_requires_insecure() {
     for external in ["0.0.0.0:7411", "[::]:7411", "192.0.2.7:7411", "[::ffff:192.0.2.7]:1"] {
         let errors = load_errors(&["--listen", external], &[]);
-        assert!(errors[0].starts_with(&format!("--listen: {external} can be reached")), "{errors:?}");
+        assert!(errors[0].starts_with(&format!("--listen: {external} is reachable")), "{errors:?}");
         assert!(errors[0].contains("--insecure"), "{errors:?}");
         assert!(load_with(&["--listen", external, "--insecure"], &[]).unwrap().config.insecure);
     }
@@ -297,7 +297,7 @@ fn join_addresses_load_from_every_source() {
         join.iter().map(JoinAddr::to_string).collect::<Vec<_>>()
     };
     assert_eq!(join_addrs(&["--join", "a", "--join=b:1,c"], &[]), ["a:7412", "b:1", "c:7412"]);
-    assert_eq!(join_addrs(&["--join", "a", "check", "--join", "b"], &[]), ["b:7412"], "the later ones win");
+    assert_eq!(join_addrs(&["--join", "a", "check", "--join", "b"], &[]), ["b:7412"], "flags after the subcommand take precedence");
     assert_eq!(join_addrs(&[], &[("HUBBUB_JOIN", "a, [::1]:1")]), ["a:7412", "[::1]:1"]);
     fs::write(&file, "join = 'a,b'\n").unwrap();
     assert_eq!(join_addrs(&["--config", file.to_str().unwrap()], &[]), ["a:7412", "b:7412"]);
@@ -305,7 +305,7 @@ fn join_addresses_load_from_every_source() {
     assert_eq!(join_addrs(&["--config", file.to_str().unwrap()], &[]), ["a:7412", "b:1"]);
     fs::write(&file, "join = ['a', 'b c']\n").unwrap();
     let errors = load_errors(&["--config", file.to_str().unwrap()], &[store]);
-    assert!(errors[0].contains("hub.toml:1:8: join: \"b c\": a host or"), "{errors:?}");
+    assert!(errors[0].contains("hub.toml:1:8: join: \"b c\": expected a host name or"), "{errors:?}");
 }
 
 #[test]
@@ -327,7 +327,7 @@ fn remote_peers_require_postgres_or_secret() {
         assert!(load_errors(args, &[memory])[0].contains("without a secret"));
         for variables in [&[memory, secret][..], &[("HUBBUB_STORE", "postgres://hubbub@db/hubbub")]] {
             let config = load_with(args, variables).unwrap().config;
-            assert!(is_external(config.peer_listen.value), "{args:?}: it is reachable");
+            assert!(is_external(config.peer_listen.value), "{args:?}: the peer port should be reachable");
         }
     }
     for args in [&["--peer-listen", "[::1]:0"][..], &["--join", "localhost,127.0.0.1:1"]] {
@@ -369,11 +369,11 @@ fn questionable_values_cause_warnings() {
         let variables: Vec<_> = [("HOME", "/h")].into_iter().chain(variables.iter().copied()).collect();
         load_with(flags, &variables).unwrap().warnings.join("\n")
     };
-    assert!(warnings(&["--max-clients", "961"], &[]).contains("room for 960"));
+    assert!(warnings(&["--max-clients", "961"], &[]).contains("allows only 960"));
     assert!(warnings(&["--max-queue", "64KiB"], &[]).contains("max-frame (1MiB)"));
     assert!(warnings(&[], &[("HUBBUB_LISTN", "x")]).contains("HUBBUB_LISTEN"));
     let remote = ["--join", "beta", "--peer-listen", "127.0.0.1:7412", "--cluster-secret", "0123456789abcdef"];
-    assert!(warnings(&remote, &[("HUBBUB_STORE", "memory")]).contains("0.0.0.0:7412 would be reachable"));
+    assert!(warnings(&remote, &[("HUBBUB_STORE", "memory")]).contains("use 0.0.0.0:7412 instead"));
     assert_eq!(warnings(&["--max-clients", "960", "--max-queue", "1MiB"], &[]), "");
 }
 
@@ -395,10 +395,10 @@ fn tls_needs_exactly_one_certificate() {
     assert_eq!((files.certificate, files.key), ("both.pem".into(), "both.pem".into()));
     assert!(files.client_ca.is_some() && !from_files.is_required);
     for (flags, expected) in [
-        (&["--tls", "required"][..], "--tls: a certificate is missing"),
-        (&["--tls-client-ca", "ca.pem"], "--tls-client-ca: a certificate is missing"),
-        (&["--tls-key", "key.pem"], "--tls-key: its certificate is missing"),
-        (&["--tls", "self-signed", "--tls-cert", "a.pem"], "--tls: self-signed makes a certificate"),
+        (&["--tls", "required"][..], "--tls: requires a certificate"),
+        (&["--tls-client-ca", "ca.pem"], "--tls-client-ca: requires a certificate"),
+        (&["--tls-key", "key.pem"], "--tls-key: requires a certificate"),
+        (&["--tls", "self-signed", "--tls-cert", "a.pem"], "--tls: self-signed conflicts with --tls-cert"),
     ] {
         let errors = load_errors(flags, &[("HOME", "/h")]);
         assert!(errors.len() == 1 && errors[0].starts_with(expected), "{errors:?}");

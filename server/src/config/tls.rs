@@ -39,11 +39,11 @@ impl Resolver {
         if is_self_signed && certificate.is_some() {
             self.reject(
                 "tls",
-                "self-signed makes a certificate, and --tls-cert names one: choose one of them".into(),
+                "self-signed conflicts with --tls-cert; choose one".into(),
             );
         }
         if key.is_some() && certificate.is_none() {
-            self.reject("tls-key", "its certificate is missing: add --tls-cert FILE".into());
+            self.reject("tls-key", "requires a certificate; add --tls-cert FILE".into());
         }
         if certificate.is_none() && !is_self_signed {
             for (name, is_set) in
@@ -52,7 +52,7 @@ impl Resolver {
                 if is_set {
                     self.reject(
                         name,
-                        "a certificate is missing: add --tls-cert FILE, or --tls self-signed".into(),
+                        "requires a certificate; add --tls-cert FILE or --tls self-signed".into(),
                     );
                 }
             }
@@ -73,7 +73,7 @@ fn parse_keywords(text: &str) -> ParseResult<Vec<&'static str>> {
     for word in text.split(',').map(str::trim).filter(|word| !word.is_empty() && *word != "none") {
         let known = [SELF_SIGNED, REQUIRED, NATS_FIRST].into_iter().find(|known| *known == word);
         keywords.push(known.ok_or_else(|| {
-            format!("{}: self-signed, required, nats-first, or several of them", quote(word))
+            format!("{}: expected one or more of self-signed, required, nats-first", quote(word))
         })?);
     }
     Ok(keywords)

@@ -16,7 +16,7 @@ pub type ParseResult<T> = Result<T, String>;
 /// Returns a parser for integers within `bounds`.
 pub fn count(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usize> {
     move |text| {
-        let invalid = || format!("{}: a whole number from {} to {}", quote(text), bounds.start(), bounds.end());
+        let invalid = || format!("{}: expected an integer from {} to {}", quote(text), bounds.start(), bounds.end());
         text.trim().parse().ok().filter(|n| bounds.contains(n)).ok_or_else(invalid)
     }
 }
@@ -27,14 +27,14 @@ pub fn bytes(bounds: RangeInclusive<usize>) -> impl Fn(&str) -> ParseResult<usiz
         let expected = || {
             let (min, max) = (format_bytes(bounds.start()), format_bytes(bounds.end()));
             format!(
-                "a size from {min} to {max}, such as 65536, 64KiB (65,536 bytes) or 64kB (64,000 bytes)"
+                "expected a size from {min} to {max}, such as 65536, 64KiB (65,536 bytes) or 64kB (64,000 bytes)"
             )
         };
         let size: ByteSize = text.trim().parse().map_err(|_| format!("{}: {}", quote(text), expected()))?;
         usize::try_from(size.as_u64())
             .ok()
             .filter(|n| bounds.contains(n))
-            .ok_or_else(|| format!("{} is out of bounds: {}", quote(text), expected()))
+            .ok_or_else(|| format!("{} is out of range: {}", quote(text), expected()))
     }
 }
 
@@ -46,7 +46,7 @@ pub fn duration(bounds: RangeInclusive<Duration>) -> impl Fn(&str) -> ParseResul
             return Ok(time);
         }
         let (min, max) = (format_duration(bounds.start()), format_duration(bounds.end()));
-        Err(format!("{} is out of bounds: a duration from {min} to {max}", quote(text)))
+        Err(format!("{} is out of range: expected a duration from {min} to {max}", quote(text)))
     }
 }
 
@@ -56,7 +56,7 @@ pub fn seconds(bounds: RangeInclusive<u64>) -> impl Fn(&str) -> ParseResult<u64>
     move |text| {
         let time = parse(text)?;
         let seconds = (time.subsec_nanos() == 0).then_some(time.as_secs());
-        seconds.ok_or_else(|| format!("{}: whole seconds, such as {}s", quote(text), time.as_secs() + 1))
+        seconds.ok_or_else(|| format!("{}: expected whole seconds, such as {}s", quote(text), time.as_secs() + 1))
     }
 }
 
@@ -64,7 +64,7 @@ pub fn unbounded_duration(text: &str) -> ParseResult<Duration> {
     duration::parse(text.trim()).map_err(|_| {
         let hint = match text.trim().parse::<u64>() {
             Ok(number) => format!("a duration needs a unit, such as {number}s or {number}ms"),
-            Err(_) => "a duration such as 10s, 500ms or 1h 30m".to_owned(),
+            Err(_) => "expected a duration such as 10s, 500ms or 1h 30m".to_owned(),
         };
         format!("{}: {hint}", quote(text))
     })
@@ -81,10 +81,9 @@ pub fn listen(example_port: u16) -> impl Fn(&str) -> ParseResult<SocketAddr> {
             .map(|port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
             .or_else(|| text.parse().ok())
             .ok_or_else(|| match text.parse::<u16>() {
-                Ok(port) => format!("{} has no address: 127.0.0.1:{port}?", quote(text)),
+                Ok(port) => format!("{} is only a port; did you mean 127.0.0.1:{port}?", quote(text)),
                 Err(_) => format!(
-                    "{}: an IP address and a port, such as 127.0.0.1:{example_port}, [::1]:{example_port} or \
-                     localhost:{example_port}",
+                    "{}: expected an IP address and a port, such as 127.0.0.1:{example_port}, [::1]:{example_port} or localhost:{example_port}",
                     quote(text)
                 ),
             })
@@ -99,10 +98,10 @@ pub fn name(text: &str) -> ParseResult<String> {
 /// Parses a path. Does not expand `~`, which is left to the shell.
 pub fn path(text: &str) -> ParseResult<PathBuf> {
     if text.starts_with("~/") {
-        return Err(format!("{}: only a shell expands ~; write the whole path", quote(text)));
+        return Err(format!("{}: ~ is not expanded here; use the full path", quote(text)));
     }
     if text.is_empty() {
-        return Err("a path is missing".into());
+        return Err("the path is empty".into());
     }
     Ok(text.into())
 }
@@ -112,7 +111,7 @@ pub fn boolean(text: &str) -> ParseResult<bool> {
     match text.trim().to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
-        _ => Err(format!("{}: true or false", quote(text))),
+        _ => Err(format!("{}: expected true or false", quote(text))),
     }
 }
 
@@ -124,8 +123,8 @@ pub fn one_of<T: Copy>(words: &'static [(&'static str, T)]) -> impl Fn(&str) -> 
             || {
                 let choices: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
                 let suggestion = closest_match(input, choices.iter().copied());
-                let suggestion = suggestion.map(|word| format!("; is {word} meant?")).unwrap_or_default();
-                format!("{}: one of {}{suggestion}", quote(text), choices.join(", "))
+                let suggestion = suggestion.map(|word| format!("; did you mean {word}?")).unwrap_or_default();
+                format!("{}: expected one of {}{suggestion}", quote(text), choices.join(", "))
             },
         )
     }
@@ -168,7 +167,7 @@ mod tests {
             assert!(size(text).unwrap_err().contains("64KiB"), "{text}");
         }
         let error = bytes(1024..=4096)("5KiB").unwrap_err();
-        assert!(error.starts_with("\"5KiB\" is out of bounds: a size from 1KiB to 4KiB"), "{error}");
+        assert!(error.starts_with("\"5KiB\" is out of range: expected a size from 1KiB to 4KiB"), "{error}");
         assert!(bytes(1..=10)("99999999999999999999999YiB").is_err());
     }
 
@@ -191,7 +190,7 @@ mod tests {
         let listen = listen(7411);
         assert_eq!(listen("localhost:80").unwrap().to_string(), "127.0.0.1:80");
         assert_eq!(listen("[::1]:0").unwrap().to_string(), "[::1]:0");
-        assert_eq!(listen("7411").unwrap_err(), "\"7411\" has no address: 127.0.0.1:7411?");
+        assert_eq!(listen("7411").unwrap_err(), "\"7411\" is only a port; did you mean 127.0.0.1:7411?");
         for text in ["", "127.0.0.1", "127.0.0.1:65536", "hub.example:7411", "::1:x", "localhost"] {
             assert!(listen(text).unwrap_err().contains("such as 127.0.0.1:7411"), "{text}");
         }
@@ -201,9 +200,9 @@ mod tests {
     fn parses_keywords_integers_booleans_paths_and_names() {
         let word = one_of(&[("text", 1), ("json", 2)]);
         assert_eq!(word("JSON"), Ok(2));
-        assert_eq!(word("jsn").unwrap_err(), "\"jsn\": one of text, json; is json meant?");
-        assert_eq!(word("xml").unwrap_err(), "\"xml\": one of text, json");
-        assert_eq!(count(1..=9)("10").unwrap_err(), "\"10\": a whole number from 1 to 9");
+        assert_eq!(word("jsn").unwrap_err(), "\"jsn\": expected one of text, json; did you mean json?");
+        assert_eq!(word("xml").unwrap_err(), "\"xml\": expected one of text, json");
+        assert_eq!(count(1..=9)("10").unwrap_err(), "\"10\": expected an integer from 1 to 9");
         assert!(count(0..=9)("-1").is_err() && count(0..=9)("1.0").is_err() && count(0..=9)("").is_err());
         assert_eq!((boolean("On"), boolean("0")), (Ok(true), Ok(false)));
         assert!(boolean("maybe").is_err());

@@ -73,7 +73,7 @@ pub(super) fn split_list(text: &str) -> impl Iterator<Item = &str> {
 
 fn parse_network(text: &str) -> ParseResult<IpNet> {
     let parsed = text.parse::<IpAddr>().map(IpNet::from).or_else(|_| text.parse());
-    parsed.map_err(|_| format!("{}: an IP address, or a network such as 10.0.0.0/24", quote(text)))
+    parsed.map_err(|_| format!("{}: expected an IP address or a network such as 10.0.0.0/24", quote(text)))
 }
 
 /// Parses a URL without a path, the only form that ntfy clients accept.
@@ -82,7 +82,7 @@ fn parse_origin(text: &str) -> ParseResult<String> {
     let host = bare.strip_prefix("https://").or_else(|| bare.strip_prefix("http://"));
     match host {
         Some(host) if !host.is_empty() && !host.contains(['/', '?', '#', '@']) => Ok(bare.to_owned()),
-        _ => Err(format!("{}: a URL without a path, such as https://hub.example.org", quote(text))),
+        _ => Err(format!("{}: expected a URL without a path, such as https://hub.example.org", quote(text))),
     }
 }
 

@@ -48,7 +48,7 @@ fn print_report(db_dir: &Path, report: &CheckReport, out: &mut impl Write) -> io
         }
     }
     for finding in &report.inconsistencies {
-        writeln!(out, "odd       {finding}")?;
+        writeln!(out, "warning   {finding}")?;
     }
     for finding in &report.corruption {
         writeln!(out, "damaged   {finding}")?;
@@ -72,7 +72,7 @@ pub fn backup(selector: &ServerSelector, store: &StoreConfig, destination: &Path
 pub fn rotate_secret(selector: &ServerSelector, store: &StoreConfig, out: &mut impl Write) -> anyhow::Result<u8> {
     let mut database: Box<dyn Database> = match store.postgres() {
         Some(address) => Box::new(Postgres::open_existing(address.clone(), "hubbubd-rotate-secret")?),
-        None => Box::new(Sqlite::open_existing(&sqlite_dir(selector, store, "give that as --store")?)?),
+        None => Box::new(Sqlite::open_existing(&sqlite_dir(selector, store, "pass that URL as --store")?)?),
     };
     let mut secret = [0_u8; 32];
     getrandom::fill(&mut secret).map_err(anyhow::Error::msg)?;
@@ -81,7 +81,7 @@ pub fn rotate_secret(selector: &ServerSelector, store: &StoreConfig, out: &mut i
     transaction.commit()?;
 
     let (delay, end) = (ROTATION_DELAY.as_secs(), (ROTATION_DELAY + ROTATION_OVERLAP).as_secs());
-    writeln!(out, "the servers use the new secret in {delay} s, and reject the old one in {end} s")?;
+    writeln!(out, "servers will switch to the new secret in {delay} s and reject the old one in {end} s")?;
     Ok(EXIT_SUCCESS)
 }
 
@@ -93,12 +93,11 @@ fn sqlite_dir(selector: &ServerSelector, store: &StoreConfig, postgres_hint: &st
     }
     let db_dir = crate::data_dir::resolve(&database_dir(selector)?)?;
     if let Some(Location::Postgres(store)) = Marker::new(&db_dir).location()? {
-        bail!("this server keeps its data in {store}: {postgres_hint}");
+        bail!("this server stores its data in {store}; {postgres_hint}");
     }
     if !has_own_database(&db_dir)? {
         bail!(
-            "there is no database in {}: is this the data folder? Servers without --data-dir share the database of their \
-             cluster, so select that with --cluster instead. Servers with --store memory have none",
+            "no database in {}; check the data directory. Servers started without --data-dir share their cluster's database, which --cluster selects. Servers with --store memory have no database",
             db_dir.display()
         );
     }

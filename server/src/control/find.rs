@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 /// The error for a database subcommand on a hub that has no database file.
 pub const IN_MEMORY_ERROR: &str =
-    "a hub with --store memory has no database file, and takes its secret from --cluster-secret-file";
+    "a hub with --store memory has no database file, and reads its secret from --cluster-secret-file";
 
 /// The result of [`find`].
 pub enum Target {
@@ -36,7 +36,7 @@ pub fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
         return Ok(Target::PidFile(selector.pid_file.clone()));
     }
     let path = &selector.run_dir.value;
-    let context = || format!("cannot read the run folder {}", path.display());
+    let context = || format!("cannot read the runtime directory {}", path.display());
     let Some(run_dir) = RuntimeDir::open_existing(path).with_context(context)? else { return Ok(default_target()) };
     let mut running = run_dir.running().with_context(context)?;
     let is_match = |filter: &Option<String>, value: &str| {
@@ -101,7 +101,7 @@ pub fn ambiguity_message(running: &[RunFile], selector: &ServerSelector) -> Stri
         .iter()
         .map(|server| {
             let ReadyInfo { name, pid, client_addr, .. } = &server.ready;
-            format!("{name} of the cluster {} (pid {pid}, {client_addr})", server.cluster)
+            format!("{name} in cluster {} (pid {pid}, {client_addr})", server.cluster)
         })
         .collect();
     let option = if selector.name.is_some() { "--cluster" } else { "--name" };

@@ -21,7 +21,7 @@ const PROGRESS_BAR_WIDTH: usize = 40;
 pub fn merge(selector: &ServerSelector, sources: &[PathBuf], out: &mut impl Write) -> anyhow::Result<PathBuf> {
     let db_dir = target_dir(selector)?;
     if let Some(Location::Postgres(address)) = Marker::new(&db_dir).location()? {
-        bail!("the data of {} is in {address} already", db_dir.display());
+        bail!("the data of {} is already in {address}", db_dir.display());
     }
     let mut sources = sources.to_vec();
     if sources.is_empty() && selector.database_dir.is_some() && db_dir.exists() {
@@ -51,7 +51,7 @@ pub fn merge(selector: &ServerSelector, sources: &[PathBuf], out: &mut impl Writ
         let is_new = database
             .merge(source)
             .with_context(|| format!("cannot merge the database in {}", source.display()))?;
-        let verb = if is_new { "merged" } else { "had already merged" };
+        let verb = if is_new { "merged" } else { "already merged" };
         writeln!(out, "{verb} {} into {}", source.display(), db_dir.join(SQLITE_FILE).display())?;
     }
     // Import only after all files are merged, so that deletions recorded in one file apply to the
@@ -81,8 +81,8 @@ pub fn migrate_to(
     let copied = copy(&file, &mut open_postgres(selector, store)?)?;
     Marker::new(db_dir)
         .set_location(&Location::Postgres(store.to_string()))
-        .with_context(|| format!("cannot write in {}", db_dir.display()))?;
-    writeln!(out, "{copied} to {store}\nadd to the options of all servers: --store {store}")?;
+        .with_context(|| format!("cannot write to {}", db_dir.display()))?;
+    writeln!(out, "{copied} to {store}\nstart all servers with --store {store}")?;
     Ok(())
 }
 
@@ -106,24 +106,24 @@ pub fn migrate_from(
     let mut channels = 0;
     postgres.reader()?.channels(&mut |_| channels += 1)?;
     if channels == 0 {
-        bail!("no hub has kept anything in {store}: is this the right database?");
+        bail!("{store} contains no Hubbub data; check the database URL");
     }
     if old.as_ref().is_some_and(|old| old.origin() == postgres.origin()) && has_own_database(&db_dir)? {
         let file = path.display();
         // The file may instead be stale, if the servers later returned to PostgreSQL. Only link
         // directories to it when the user has listed them explicitly.
         if other_dirs.is_empty() || directories.is_empty() {
-            bail!("this hub already uses {file}, which may be newer than {store}. To replace it anyway, move {file}* away");
+            bail!("this hub already uses {file}, which may be newer than {store}. To replace it anyway, move {file}* elsewhere");
         }
-        writeln!(out, "copied nothing: this hub already uses {file}")?;
+        writeln!(out, "nothing copied: this hub already uses {file}")?;
         return link_directories(&other_dirs, &db_dir, out);
     }
     if !postgres.watch()?.incoming(1)?.is_empty() {
-        bail!("messages of hubbub_publish wait in {store}: stop the applications, and run a server until hubbub.incoming is empty");
+        bail!("{store} has pending messages from hubbub_publish; stop the publishing applications and run a server until hubbub.incoming is empty");
     }
     upgrade::run(&mut postgres)?;
 
-    let write_context = || format!("cannot write in {}", db_dir.display());
+    let write_context = || format!("cannot write to {}", db_dir.display());
     // Remove any leftovers from an interrupted attempt.
     let _ = fs::remove_dir_all(&staging_dir);
     files::create_private_dir(&staging_dir).with_context(write_context)?;
@@ -133,7 +133,7 @@ pub fn migrate_from(
         drop(old);
         let backup = db_dir.join(format!("hubbub.db.before-{}", Now::read().unix_ms));
         fs::rename(&path, &backup).with_context(write_context)?;
-        writeln!(out, "the old file is now {}", backup.display())?;
+        writeln!(out, "renamed the previous file to {}", backup.display())?;
     }
     fs::rename(staging_dir.join(SQLITE_FILE), &path).with_context(write_context)?;
     fs::remove_dir_all(&staging_dir).and_then(|()| File::open(&db_dir)?.sync_all()).with_context(write_context)?;
@@ -151,7 +151,7 @@ fn other_directories(
     explicit: &[PathBuf],
 ) -> anyhow::Result<Vec<PathBuf>> {
     if let Some(missing) = explicit.iter().find(|directory| !Marker::new(directory).path().exists()) {
-        bail!("{} is not the data directory of a server", missing.display());
+        bail!("{} is not a server's data directory", missing.display());
     }
     let mut found = Vec::new();
     for directory in explicit.iter().chain([&selector.data_dir]) {
@@ -189,7 +189,7 @@ fn link_directories(directories: &[PathBuf], db_dir: &Path, out: &mut impl Write
     for directory in directories {
         Marker::new(directory)
             .set_location(&Location::Shared(db_dir.canonicalize()?))
-            .with_context(|| format!("cannot write in {}", directory.display()))?;
+            .with_context(|| format!("cannot write to {}", directory.display()))?;
         writeln!(out, "{} now uses that file", directory.display())?;
     }
     Ok(writeln!(out, "start the servers without --store")?)
@@ -242,7 +242,7 @@ fn copy(from: &dyn Database, to: &mut dyn Database) -> anyhow::Result<String> {
     let CopyStats { channels, messages, tables } = match copied {
         // Nothing was copied, for example because the target is not empty.
         Err(error) if last_step.is_none() && error.kind == ErrorKind::Other => return Err(error.into()),
-        copied => copied.context("the copy is not complete, and may be repeated")?,
+        copied => copied.context("the copy is incomplete and can be retried")?,
     };
     let rows = |name| tables.iter().find(|(table, _)| *table == name).map_or(0, |(_, rows)| *rows);
     Ok(format!(

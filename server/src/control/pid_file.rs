@@ -62,9 +62,9 @@ impl PidFile {
     pub fn acquire(path: &Path) -> anyhow::Result<PidFile> {
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             files::create_private_dir(dir)
-                .with_context(|| format!("cannot create the folder {} for the pid file", dir.display()))?;
+                .with_context(|| format!("cannot create the directory {} for the pid file", dir.display()))?;
         }
-        let context = || format!("cannot take the pid file {}", path.display());
+        let context = || format!("cannot acquire the pid file {}", path.display());
         let started = Instant::now();
         loop {
             let file = open_to_lock(path).with_context(context)?;
@@ -93,7 +93,7 @@ impl PidFile {
         if length > MAX_PID_FILE_BYTES || length > 0 && read_pid(&mut file).is_none() {
             return Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
-                "the file contains something other than a process id; choose another file, or remove this one",
+                "the file contains something other than a process ID; remove it or choose another path",
             ));
         }
         // Remove stale addresses left by a crashed server.
@@ -139,7 +139,7 @@ pub fn probe(path: &Path) -> io::Result<PidFileState> {
             return Ok(PidFileState::Running(Holder { pid, owner, ready_info: read_ready_info(path, pid), file }));
         }
         if Instant::now() >= deadline {
-            let message = format!("{} is locked but contains no process id", path.display());
+            let message = format!("{} is locked but contains no process ID", path.display());
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         std::thread::sleep(RETRY_INTERVAL);
@@ -211,17 +211,16 @@ fn read_ready_info(path: &Path, pid: u32) -> Option<ReadyInfo> {
 
 fn conflict_message(path: &Path, mut file: &File) -> String {
     let holder = match read_pid(&mut file) {
-        None => "another process holds it".to_owned(),
+        None => "held by another process".to_owned(),
         Some(pid) => match read_ready_info(path, pid) {
-            None => format!("a hub that does not serve yet holds it, pid {pid}"),
+            None => format!("held by a server that is still starting (pid {pid})"),
             Some(ready_info) => {
-                format!("a hub holds it: pid {pid}, {} at {}", ready_info.name, ready_info.client_addr)
+                format!("held by a running server (pid {pid}, {} at {})", ready_info.name, ready_info.client_addr)
             }
         },
     };
     format!(
-        "cannot take the pid file {}: {holder}; stop that one with `hubbubd shutdown`, or give this one \
-         another --data-dir (or --pid-file)",
+        "cannot acquire the pid file {}: {holder}; stop it with `hubbubd shutdown`, or choose a different --data-dir or --pid-file",
         path.display()
     )
 }
@@ -235,7 +234,7 @@ mod tests {
     fn expect_running(path: &Path) -> Holder {
         match probe(path).unwrap() {
             PidFileState::Running(holder) => holder,
-            PidFileState::NotRunning { stale } => panic!("nobody runs, stale: {stale}"),
+            PidFileState::NotRunning { stale } => panic!("no server is running (stale: {stale})"),
         }
     }
 
@@ -275,7 +274,7 @@ mod tests {
         let pid_file = PidFile::acquire(&path).unwrap();
         let pid = std::process::id();
         let early = PidFile::acquire(&path).err().unwrap().to_string();
-        assert!(early.contains(&format!("pid {pid}")) && early.contains("not serve yet"), "{early}");
+        assert!(early.contains(&format!("pid {pid}")) && early.contains("still starting"), "{early}");
         pid_file.write_ready_info(&example()).unwrap();
         let error = PidFile::acquire(&path).err().unwrap().to_string();
         assert!(error.contains(&format!("pid {pid}, alpha at 127.0.0.1:7411")), "{error}");
@@ -319,7 +318,7 @@ mod tests {
             let path = dir.path().join("hubbub.toml");
             fs::write(&path, &content).unwrap();
             let error = format!("{:#}", PidFile::acquire(&path).err().unwrap());
-            assert!(error.contains("something other than a process id"), "{error}");
+            assert!(error.contains("something other than a process ID"), "{error}");
             assert_eq!(fs::read(&path).unwrap(), content);
         }
     }

@@ -40,7 +40,7 @@ mod tests {
     fn identifies_listening_process() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let addr = listener.local_addr().expect("bound");
-        let holder = port_holder(addr).expect("this very process");
+        let holder = port_holder(addr).expect("this process holds the port");
         assert!(holder.starts_with("another listener of this server"), "{holder}");
         assert_eq!(port_holder(hubbub_testkit::port::reserve()), None);
     }

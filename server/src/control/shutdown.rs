@@ -39,7 +39,7 @@ pub fn shutdown(selector: &ServerSelector, all: bool, timeout: Duration, out: &m
     if let (Some(server), Some(cluster), false) = (selected, &selector.cluster, selector.is_exact) {
         // The default pid file belongs to the first server of any cluster.
         if !in_cluster(server, cluster) {
-            writeln!(out, "no server of the cluster {cluster} is running")?;
+            writeln!(out, "no server in cluster {cluster} is running")?;
             return Ok(EXIT_NOT_RUNNING);
         }
     }
@@ -53,7 +53,7 @@ pub fn shutdown(selector: &ServerSelector, all: bool, timeout: Duration, out: &m
             Some(cluster) => cluster,
             None if !selector.is_exact && selector.name.is_none() => DEFAULT_CLUSTER,
             None => {
-                writeln!(out, "to stop the other servers of its cluster, name that with --cluster")?;
+                writeln!(out, "to stop the other servers in its cluster, specify --cluster")?;
                 return Ok(code);
             }
         },
@@ -72,7 +72,7 @@ pub fn shutdown(selector: &ServerSelector, all: bool, timeout: Duration, out: &m
         if !names.is_empty() {
             writeln!(
                 out,
-                "still running in the cluster {cluster}: {}; `shutdown --all` stops them",
+                "still running in cluster {cluster}: {}; use `shutdown --all` to stop them",
                 names.join(", ")
             )?;
         }
@@ -89,7 +89,7 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
     let holder = match pid_file::probe(pid_file)? {
         PidFileState::Running(holder) => holder,
         PidFileState::NotRunning { .. } => {
-            writeln!(out, "no hub runs with the pid file {}", pid_file.display())?;
+            writeln!(out, "no server is running with the pid file {}", pid_file.display())?;
             return Ok(EXIT_NOT_RUNNING);
         }
     };
@@ -100,32 +100,32 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
     let on_terminal = std::io::stderr().is_terminal();
     let exited = holder.wait_for_exit(timeout, PROGRESS_INTERVAL, || {
         if on_terminal {
-            eprint!("\rhubbubd (pid {pid}) is ending… {} s", started.elapsed().as_secs());
+            eprint!("\rwaiting for hubbubd (pid {pid}) to stop… {} s", started.elapsed().as_secs());
         }
     })?;
     if on_terminal && started.elapsed() >= PROGRESS_INTERVAL {
         eprintln!();
     }
     if exited {
-        writeln!(out, "hubbubd (pid {pid}) has ended")?;
+        writeln!(out, "hubbubd (pid {pid}) stopped")?;
         return Ok(EXIT_STOPPED);
     }
     let timeout = humantime::format_duration(timeout);
-    writeln!(out, "hubbubd (pid {pid}) is still there after {timeout}; `kill -KILL {pid}` ends it by force")?;
+    writeln!(out, "hubbubd (pid {pid}) is still running after {timeout}; force it to stop with `kill -KILL {pid}`")?;
     Ok(EXIT_STILL_RUNNING)
 }
 
 fn signal(holder: &Holder, pid_file: &Path) -> anyhow::Result<()> {
     let process = fs::metadata(format!("/proc/{}", holder.pid)).map(|process| process.uid()).ok();
     if !is_trusted(holder.owner, geteuid().as_raw(), process) {
-        bail!("the pid file {} and the process in it belong to different users", pid_file.display());
+        bail!("the pid file {} and the process it names belong to different users", pid_file.display());
     }
     let pid = i32::try_from(holder.pid).ok().and_then(Pid::from_raw);
-    let pid = pid.context("the pid file contains no process id")?;
+    let pid = pid.context("the pid file contains no process ID")?;
     match kill_process(pid, Signal::TERM) {
         // `ESRCH` means that the process exited after the probe.
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
-        Err(error) => Err(error).with_context(|| format!("cannot signal the hub, pid {}", holder.pid)),
+        Err(error) => Err(error).with_context(|| format!("cannot signal the server (pid {})", holder.pid)),
     }
 }
 
@@ -165,7 +165,7 @@ mod tests {
     fn another_users_pid_file_is_not_trusted() {
         let (root, user, other) = (0, 1000, 1001);
         assert!(is_trusted(root, user, Some(user)) && is_trusted(user, user, None));
-        assert!(is_trusted(user, root, Some(user)), "root may end a user's hub");
+        assert!(is_trusted(user, root, Some(user)), "root may stop any user's server");
         assert!(!is_trusted(other, user, Some(user)) && !is_trusted(other, root, Some(user)));
         assert!(!is_trusted(other, user, None));
     }
@@ -178,15 +178,15 @@ mod tests {
 
         let mut child = spawn_holder(&pid_file, "");
         let (code, text) = run_shutdown(&pid_file, Duration::from_secs(10));
-        assert_eq!((code, text), (EXIT_STOPPED, format!("hubbubd (pid {}) has ended\n", child.id())));
+        assert_eq!((code, text), (EXIT_STOPPED, format!("hubbubd (pid {}) stopped\n", child.id())));
         child.wait().unwrap();
 
         let mut child = spawn_holder(&pid_file, "trap '' TERM;");
         let (code, text) = run_shutdown(&pid_file, Duration::from_millis(50));
         assert_eq!(code, EXIT_STILL_RUNNING);
-        assert!(text.contains("still there after 50ms"), "{text}");
+        assert!(text.contains("still running after 50ms"), "{text}");
         child.kill().unwrap();
         child.wait().unwrap();
-        assert_eq!(run_shutdown(&pid_file, Duration::from_secs(1)).0, EXIT_NOT_RUNNING, "a stale file is not signalled");
+        assert_eq!(run_shutdown(&pid_file, Duration::from_secs(1)).0, EXIT_NOT_RUNNING, "a stale pid is not signaled");
     }
 }

@@ -54,15 +54,17 @@ pub fn status(selector: &ServerSelector, json: bool, out: &mut impl Write) -> an
     match find::find(selector)? {
         Target::PidFile(pid_file) => print_status(&pid_file, json, out),
         Target::Several(running) => {
-            let told = running.iter().map(|run| query_status(&run.pid_file)).collect::<Result<Vec<_>, _>>()?;
-            // Skip hubs that have ended just now.
-            let told: Vec<ServerStatus> = told.into_iter().filter(|told| told.code != EXIT_NOT_RUNNING).collect();
-            let code = told.iter().map(|told| told.code).max().unwrap_or(EXIT_NOT_RUNNING);
+            let mut statuses =
+                running.iter().map(|server| query_status(&server.pid_file)).collect::<Result<Vec<_>, _>>()?;
+            // Skip servers that have exited in the meantime.
+            statuses.retain(|status| status.code != EXIT_NOT_RUNNING);
+
+            let code = statuses.iter().map(|status| status.code).max().unwrap_or(EXIT_NOT_RUNNING);
             if json {
-                let servers: Vec<&Report> = told.iter().map(|told| &told.report).collect();
+                let servers: Vec<&Report> = statuses.iter().map(|status| &status.report).collect();
                 print_json(out, &Reports { running: !servers.is_empty(), servers })?;
             } else {
-                let texts: Vec<&str> = told.iter().map(|told| told.text.as_str()).collect();
+                let texts: Vec<&str> = statuses.iter().map(|status| status.text.as_str()).collect();
                 out.write_all(texts.join("\n").as_bytes())?;
             }
             Ok(code)
@@ -99,13 +101,13 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         PidFileState::NotRunning { stale } => {
             let stale_pid_file = stale.then(|| pid_file.to_owned());
             let report = Report { stale_pid_file, ..Report::default() };
-            let note = if stale { "; the file is left from a run that crashed" } else { "" };
-            let text = format!("no hub runs with the pid file {}{note}\n", pid_file.display());
+            let note = if stale { "; the file was left behind by a crash" } else { "" };
+            let text = format!("no server is running with the pid file {}{note}\n", pid_file.display());
             return Ok(ServerStatus { report, text, code: EXIT_NOT_RUNNING });
         }
     };
     let response = match &holder.ready_info {
-        None => Err(anyhow!("it does not serve yet")),
+        None => Err(anyhow!("the server is still starting")),
         Some(info) => {
             // The operator token is next to the pid file unless `--pid-file` is set. Without the
             // token, the server may withhold its statistics.
@@ -128,7 +130,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         }
     }
     match &response {
-        Ok(None) => text += "counters  only for clients that encrypt and log in\n",
+        Ok(None) => text += "counters  hidden; TLS and a login are required\n",
         Ok(Some(stats)) => {
             let uptime = Duration::from_secs(stats.uptime_s.clamp(0.0, u32::MAX.into()) as u64);
             text += &format!(
@@ -178,9 +180,9 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
     let no_response = |error: io::Error| match error.kind() {
         // The error kind of a socket timeout depends on the platform.
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-            anyhow!("{addr} does not answer within {} s", RESPONSE_TIMEOUT.as_secs())
+            anyhow!("no response from {addr} within {} s", RESPONSE_TIMEOUT.as_secs())
         }
-        _ => anyhow!("{addr} does not answer: {error}"),
+        _ => anyhow!("no response from {addr}: {error}"),
     };
     let mut stream = TcpStream::connect_timeout(&on_loopback(addr), RESPONSE_TIMEOUT).map_err(no_response)?;
     stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
@@ -192,7 +194,7 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
     loop {
         line.clear();
         if lines.read_line(&mut line).map_err(no_response)? == 0 {
-            bail!("{addr} closed the connection without an answer");
+            bail!("{addr} closed the connection without responding");
         }
         match serde_json::from_str::<Reply>(&line) {
             Ok(Reply { re: Some(1), ok: Some(stats), .. }) => return Ok(Some(stats)),
@@ -202,7 +204,7 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
                 return Ok(None)
             }
             Ok(Reply { re: Some(1), error: Some(error), .. }) => {
-                bail!("it refuses: {}", escape_text(&error.message))
+                bail!("request rejected: {}", escape_text(&error.message))
             }
             // Skip greetings and notices, but report a closing error, for example from a full
             // server.
@@ -211,7 +213,7 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
                     if error.code == Code::NotAllowed {
                         return Ok(None);
                     }
-                    bail!("{addr} refuses: {}", escape_text(&error.message));
+                    bail!("{addr} rejected the connection: {}", escape_text(&error.message));
                 }
             }
         }
@@ -302,7 +304,7 @@ mod tests {
                 "{\"re\":1,\"error\":{\"code\":\"draining\",\"message\":\"this server ends\"}}\n",
                 "this server ends",
             ),
-            ("* welcome\n", "does not answer within 2 s\n"),
+            ("* welcome\n", "within 2 s\n"),
         ];
         for (script, problem) in cases {
             let dir = tempfile::tempdir().unwrap();
@@ -315,7 +317,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let guard = PidFile::acquire(&dir.path().join("hubbubd.pid")).unwrap();
         let (code, text) = run_status(&dir.path().join("hubbubd.pid"), false);
-        assert_eq!((code, text.contains("does not serve yet")), (EXIT_NOT_RESPONDING, true));
+        assert_eq!((code, text.contains("still starting")), (EXIT_NOT_RESPONDING, true));
         let closed = hubbub_testkit::port::reserve();
         guard.write_ready_info(&ReadyInfo { client_addr: closed, ..example() }).unwrap();
         assert_eq!(run_status(&dir.path().join("hubbubd.pid"), true).0, EXIT_NOT_RESPONDING);
@@ -329,6 +331,6 @@ mod tests {
         std::fs::write(&pid_file, "1\n").unwrap();
         let (code, text) = run_status(&pid_file, false);
         assert_eq!(code, EXIT_NOT_RUNNING);
-        assert!(text.contains("left from a run that crashed"), "{text}");
+        assert!(text.contains("left behind by a crash"), "{text}");
     }
 }

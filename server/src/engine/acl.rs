@@ -73,7 +73,7 @@ impl AclSync {
         on_commit: impl FnOnce(&Changes),
     ) -> Result<(), ProtocolError> {
         let busy =
-            || ProtocolError::new(Code::Storage, "the database does not accept changes right now; try again later");
+            || ProtocolError::new(Code::Storage, "the database is not accepting writes; try again later");
         let guard = rt::timeout_at(Instant::now() + QUEUE_TIMEOUT, self.update_lock.lock()).await.ok_or_else(busy)?;
 
         let access = self.cluster.access.clone();
@@ -95,9 +95,9 @@ impl AclSync {
         on_commit(&changes);
         self.cluster.access.apply(version, changes);
         drop(guard);
-        notified.into_iter().for_each(|admin| engine.hints.announce(Hint::Inbox(admin)));
+        for admin in notified { engine.hints.announce(Hint::Inbox(admin)); }
 
-        let barrier = self.barrier.get().expect("a server with an engine has started it");
+        let barrier = self.barrier.get().expect("AclSync::start was called at startup");
         futures::join!(barrier.wait(self.cluster.peer_timeout.min(SYNC_TIMEOUT)), self.await_local_enforcement());
         Ok(())
     }
@@ -109,7 +109,7 @@ impl AclSync {
         let refreshed = engine.store.query(Tenant::default().id, move |sql| Ok(acl::refresh(sql, &access)));
         let error = refreshed.await?.err();
         if let Some(error) = error.as_ref().filter(|_| !*is_failing) {
-            log::warn!("cannot read accounts and rules, so the cached ones stay in force: {error}");
+            log::warn!("cannot read accounts and rules; using the cached ones: {error}");
         }
         *is_failing = error.is_some();
         error.map_or(Ok(()), |_| Err(ProtocolError::new(Code::Storage, "cannot read accounts and rules")))

@@ -281,13 +281,13 @@ impl Drop for Upload {
 }
 
 fn over_quota_error() -> ProtocolError {
-    ProtocolError::new(Code::TooLarge, "this file exceeds your storage quota; send a smaller one")
+    ProtocolError::new(Code::TooLarge, "the file exceeds your storage quota; upload a smaller one")
 }
 
 fn upload_deleted_error() -> ProtocolError {
     ProtocolError::new(
         Code::Storage,
-        "the file was deleted during its upload, or has arrived too slowly; send it again",
+        "the upload timed out or the file was deleted; upload it again",
     )
 }
 

@@ -56,7 +56,8 @@ impl Engine {
         let (id, channel) = (group.id, Pattern::parse(&format!("$dead.{}", group.key.1))?);
         // Fix the end position up front, so that jobs that fail again do not prolong the loop.
         let (newest, _) = self.read(channel.clone(), Seek::NEWEST, 1, tenant).await?;
-        let (until, mut retried) = (newest.first().map_or(0, |letter| letter.envelope.id.hlc), 0);
+        let until = newest.first().map_or(0, |letter| letter.envelope.id.hlc);
+        let mut retried = 0;
 
         while let Some(after) = self.store.query(tenant, move |sql| groups::retried_hlc(sql, id)).await? {
             let (mut letters, _) = self.read(channel.clone(), Seek::after_hlc(after), PAGE_SIZE, tenant).await?;

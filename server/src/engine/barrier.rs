@@ -91,7 +91,8 @@ impl Rpc {
         request: impl Serialize,
         timeout: Duration,
     ) -> impl Future<Output = bool> + Send + 'static {
-        let (id, deadline) = (self.next_id.fetch_add(1, Ordering::Relaxed), Instant::now() + timeout);
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let deadline = Instant::now() + timeout;
         let (sender, reply) = oneshot::channel();
         self.pending.lock().insert(id, sender);
         self.send(&to, &RpcMessage::Request(id, request));

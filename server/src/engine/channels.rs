@@ -100,7 +100,7 @@ impl ChannelSync {
         }
 
         let deadline = Instant::now() + SYNC_TIMEOUT;
-        let barrier = self.barrier.get().expect("a server with an engine has started it");
+        let barrier = self.barrier.get().expect("ChannelSync::start was called at startup");
         futures::join!(self.refresh(&engine), barrier.wait(SYNC_TIMEOUT)).0?;
         if affects_messages && !self.cluster.all_targets().missing.is_empty() {
             rt::sleep(deadline.saturating_duration_since(Instant::now())).await;
@@ -142,9 +142,9 @@ impl ChannelSync {
         cache.set_metadata_version(cursor.version);
         match *cached {
             Some(cached) if cursor.continues(cached) => {
-                channels::changed_after(sql, cached.version)?
-                    .into_iter()
-                    .for_each(|channel| self.apply(channel));
+                for channel in channels::changed_after(sql, cached.version)? {
+                self.apply(channel);
+                }
             }
             // Reload everything at startup, or if the database may have lost commits and reused
             // their versions.

@@ -85,8 +85,11 @@ fn read_after(
 ) -> Result<Page, Error> {
     // Include the cursor's own clock value, since other servers may have IDs with the same one.
     let after = cursor.id.hlc.saturating_sub(u64::from(cursor.id.server < u16::MAX));
-    let (position, name) = (cursor.position.unwrap_or(after), [filter.as_str()]);
-    let (names, accept) = ((!filter.has_wildcards()).then_some(&name[..]), &|name: &str| filter.matches(name));
+    let position = cursor.position.unwrap_or(after);
+    let name = [filter.as_str()];
+    let names = (!filter.has_wildcards()).then_some(&name[..]);
+    let accept = &|name: &str| filter.matches(name);
+
     // Read the head first, because a durable message committed later may still sort before the end
     // of the page.
     let head = history::last_position(reader)?;

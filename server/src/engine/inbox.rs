@@ -192,7 +192,8 @@ async fn confirm(engine: Engine, client: Arc<Client>, leases: Vec<Lease>) {
     let written_at = Instant::now();
     let is_reset = loop {
         let is_reset = client.stream().is_some_and(|stream| stream.is_reset());
-        if is_reset || written_at.elapsed() >= if client.outbox.is_open() { CONFIRMATION_DELAY } else { RESET_GRACE } {
+        let delay = if client.outbox.is_open() { CONFIRMATION_DELAY } else { RESET_GRACE };
+        if is_reset || written_at.elapsed() >= delay {
             break is_reset;
         }
         rt::sleep(CHECK_INTERVAL).await;

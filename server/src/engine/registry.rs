@@ -151,8 +151,7 @@ impl PeerRegistry {
             if has_renewed && peer.id.parse().is_ok_and(|id| driver.servers.peers.get(id).is_none()) {
                 log::warn!(
                     server = peer.name.as_str(), addr = peer.address.as_str();
-                    "a server uses the same database but has no link to this one: give both the same --cluster, and a \
-                     --peer-listen address that the other can reach over UDP and TCP"
+                    "another server uses this database but is not linked; set the same --cluster on both, and a --peer-listen address that is reachable over UDP and TCP"
                 );
             }
         }

@@ -248,11 +248,11 @@ fn check_quota(bytes: usize, tenant_bytes: usize, total: usize, tenant: Tenant) 
     let too_many = |message: String| Err(ProtocolError::new(Code::TooMany, message));
     if tenant_bytes + bytes > MAX_SCHEDULED_BYTES_PER_TENANT {
         return too_many(format!(
-            "one account or address may schedule {MAX_SCHEDULED_BYTES_PER_TENANT} bytes; cancel some first, or wait"
+            "scheduled messages are limited to {MAX_SCHEDULED_BYTES_PER_TENANT} bytes per account or address; cancel some or wait"
         ));
     }
     if total + bytes > MAX_SCHEDULED_BYTES {
-        return too_many(format!("this hub stores {MAX_SCHEDULED_BYTES} bytes of schedules, and is full"));
+        return too_many(format!("the hub's schedule storage is full (limit: {MAX_SCHEDULED_BYTES} bytes)"));
     }
     if !tenant.may_hold(tenant_bytes + bytes, total, MAX_SCHEDULED_BYTES) {
         return Err(exceeded("schedules"));

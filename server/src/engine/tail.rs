@@ -107,7 +107,8 @@ async fn deliver(writer: &Writer, mut previous: u64, head: u64, page: &Page) {
             };
             let receivers = hub.channels.deliver_durable(&batch, &mut turn).unwrap_or(0);
             turn.messages_out += receivers * length as u64;
-            (previous, remaining) = (remaining[length - 1].1.hlc, &remaining[length..]);
+            previous = remaining[length - 1].1.hlc;
+            remaining = &remaining[length..];
         }
     }
 
@@ -125,7 +126,7 @@ fn close_lagging(hub: &Hub, turn: &mut TurnContext) {
     let lagging = hub.channels.tail.lock().lagging();
     for (key, client) in lagging {
         if let Some(client) = client {
-            let error = ProtocolError::new(Code::Storage, "the database is back; reconnect to catch up");
+            let error = ProtocolError::new(Code::Storage, "the database is available again; reconnect to catch up");
             hub.close(&client, CloseReason::Error(error), turn);
         }
         hub.channels.tail.lock().remove_lagging(key);

@@ -99,7 +99,8 @@ impl Dispatcher {
             self.mark_due(hints);
 
             let mut turn = TurnContext::new(Now::read());
-            let (now, deadline) = (turn.now.instant, hub.groups.deliveries.expire(&mut turn));
+            let now = turn.now.instant;
+            let deadline = hub.groups.deliveries.expire(&mut turn);
             for group in hub.groups.take_with_new_members() {
                 self.due.insert(group, now);
             }
@@ -243,7 +244,7 @@ impl Dispatcher {
         for names in discarded.chunk_by(|a, b| a == b) {
             log::warn!(
                 group = names[0].as_str(), discarded = names.len();
-                "discarded failed jobs: the group's owner has used up its quota of dead letters"
+                "discarded failed jobs: the group owner's dead-letter quota is exhausted"
             );
         }
         let hints = completions.iter().filter_map(|completion| match completion.disposition {
@@ -275,7 +276,7 @@ impl Dispatcher {
         let deliveries = &self.server.hub.groups.deliveries;
         let (Ok((envelope, message)), Some(channel)) = (envelope::decode::<Envelope>(job), &job.channel)
         else {
-            log::error!(group = &*group.key.1, job = id; "deleting a job whose row in the database is damaged");
+            log::error!(group = &*group.key.1, job = id; "deleting a job with a corrupt database row");
             let completion = Completion { job: leased, disposition: Disposition::Ack, on_commit: None };
             return deliveries.restore_completions(vec![completion]);
         };
@@ -314,7 +315,9 @@ impl Round {
                 JobUpdate::DeadLetter(failure, quotas) => {
                     let staged = quotas.stage(sql, leases[0], failure)?;
                     lease_valid.push(staged != StageOutcome::LeaseLost);
-                    discarded.extend((staged == StageOutcome::Discarded).then(|| failure.group.clone()));
+                    if staged == StageOutcome::Discarded {
+                    discarded.push(failure.group.clone());
+                    }
                 }
             }
         }

@@ -58,7 +58,8 @@ impl GroupTasks {
         let context = TaskContext { server: server.clone(), writer: writer.clone(), engine: engine.clone() };
         context.reload().await?;
 
-        let ((stop, stop_signal), (sender, stopped)) = (async_channel::bounded(1), oneshot::channel());
+        let (stop, stop_signal) = async_channel::bounded(1);
+        let (sender, stopped) = oneshot::channel();
         let dispatcher = Dispatcher::new(server.clone(), writer.clone(), engine.clone());
         rt::spawn(async move {
             dispatcher.run(stop_signal).await;

@@ -50,7 +50,8 @@ impl TaskContext {
                 .query(Tenant::default().id, move |sql| groups::job_sizes(sql, group, before, PAGE_SIZE))
                 .await?;
             for &(job, bytes) in &page {
-                (before, total) = (job, total + bytes);
+                before = job;
+                total += bytes;
                 if total > share {
                     return Ok(Some(job));
                 }

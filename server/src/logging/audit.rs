@@ -25,18 +25,21 @@ pub fn login_succeeded(method: &'static str) {
 
 /// Logs a failed login, rate-limited. `method` is `password`, `token` or `certificate`.
 pub fn login_failed(client: &Client, method: &'static str, account: Option<&str>, error: &ProtocolError) {
-    let kind = (method, error.code == Code::RateLimited);
-    LOGINS
-        .get_or_create(&[("method", method), ("result", if kind.1 { "throttled" } else { "refused" })])
-        .inc();
-    let Some(left_out) =
-        LIMITS.lock().entry(kind).or_insert_with(|| LogLimit::with_burst(BURST_S)).try_acquire(Instant::now())
+    let is_throttled = error.code == Code::RateLimited;
+    let result = if is_throttled { "throttled" } else { "refused" };
+    LOGINS.get_or_create(&[("method", method), ("result", result)]).inc();
+
+    let Some(suppressed) = LIMITS
+        .lock()
+        .entry((method, is_throttled))
+        .or_insert_with(|| LogLimit::with_burst(BURST_S))
+        .try_acquire(Instant::now())
     else {
         return;
     };
     log::warn!(
         addr:% = client.ip(), account = account.unwrap_or("-"), method, protocol = client.format().name,
-        reason:% = error, left_out;
+        reason:% = error, left_out = suppressed;
         "login failed"
     );
 }

@@ -141,9 +141,10 @@ impl Event {
             };
             let key = escape_text(key);
             // Writing to a String cannot fail.
-            let _ = match color {
-                true => write!(line, " {DIM}{key}={RESET}{value}"),
-                false => write!(line, " {key}={value}"),
+            let _ = if color {
+                write!(line, " {DIM}{key}={RESET}{value}")
+            } else {
+                write!(line, " {key}={value}")
             };
         }
     }

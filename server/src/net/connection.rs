@@ -296,10 +296,12 @@ impl ConnectionHandler {
                 if self.unread.len() >= READ_SIZE {
                     Box::pin(rt::acquire_time_slice()).await;
                 }
-                match before_deadline {
-                    _ if self.protocol.has_work() => WakeReason::Resume,
-                    true => WakeReason::Readable,
-                    false => WakeReason::Deadline,
+                if self.protocol.has_work() {
+                WakeReason::Resume
+                } else if before_deadline {
+                WakeReason::Readable
+                } else {
+                WakeReason::Deadline
                 }
             };
             if !self.client.outbox.is_open() {
@@ -326,7 +328,9 @@ impl ConnectionHandler {
         match takeover.await {
             TakeoverOutcome::Closed(reason) => self.disconnect(reason).await,
             TakeoverOutcome::Switched(protocol, unread) => {
-                (self.protocol, self.is_paused, self.unread) = (protocol, !unread.is_empty(), unread);
+                self.protocol = protocol;
+                self.is_paused = !unread.is_empty();
+                self.unread = unread;
             }
         }
     }
@@ -355,7 +359,8 @@ impl ConnectionHandler {
         };
         turn.start_timing();
         let buffered = self.unread.capacity();
-        let (mut bytes_read, mut status) = (0, ReadStatus::Open);
+        let mut bytes_read = 0;
+        let mut status = ReadStatus::Open;
         let flush = self.with_turn(turn, |this, turn| {
             match wake_reason {
                 WakeReason::Readable => status = this.read(turn, &mut bytes_read),
@@ -427,7 +432,9 @@ impl ConnectionHandler {
             (result, received.into_remainder(consumed))
         };
         if !unread.is_empty() && self.protocol.needs_quick_ack() {
-            self.client.stream().into_iter().for_each(Stream::quick_ack);
+            if let Some(stream) = self.client.stream() {
+            stream.quick_ack();
+            }
         }
         self.store_unread(unread);
         // Deferred commands are bounded by the read size. Only an incomplete command can keep
@@ -622,6 +629,6 @@ mod tests {
             size_of::<F>()
         }
         let (task, client) = (future_size(ConnectionHandler::serve), size_of::<Client>());
-        assert!(task <= 240 && client <= 472, "the task has {task} bytes, the client {client}");
+        assert!(task <= 240 && client <= 472, "the task is {task} bytes and the client is {client} bytes");
     }
 }

@@ -125,13 +125,13 @@ impl Listener {
         }
         writer.hub.counters.clients_rejected.add(1);
         if let Some(left_out) = self.log_limit.try_acquire(Instant::now()) {
-            let reason = if is_low_on_memory { "short of memory" } else { "full" };
+            let reason = if is_low_on_memory { "low on memory" } else { "full" };
             log::warn!(addr:% = addr, clients = writer.sockets.count(), left_out; "client rejected: the server is {reason}");
         }
         let reason = if is_low_on_memory {
-            "this server is short of memory; try again later".to_owned()
+            "this server is low on memory; try again later".to_owned()
         } else {
-            format!("this server has room for {max_clients} clients, and is full; try again later")
+            format!("this server is full (limit: {max_clients} clients); try again later")
         };
         if !send_rejection(socket.get_ref(), port.format, reason) {
             return;
@@ -159,7 +159,7 @@ impl Listener {
             return;
         }
         hub.counters.clients_rejected.add(1);
-        log::warn!(error:% = error; "cannot accept");
+        log::warn!(error:% = error; "cannot accept connection");
         if self.spare_fd.take().is_some() {
             if let Ok((socket, _)) = self.acceptor.get_ref().accept() {
                 send_rejection(&socket, port.format, "this server is out of file descriptors; try again later".into());
@@ -178,7 +178,8 @@ impl Listener {
 async fn evict_if_full(writer: &Writer) {
     while writer.sockets.count() >= writer.hub.limits.max_clients as u64 {
         let Some(victim) = writer.hub.provisional.pop_victim() else { return };
-        let (closed, mut turn) = (writer.sockets.closed.listen(), TurnContext::new(Now::read()));
+        let closed = writer.sockets.closed.listen();
+        let mut turn = TurnContext::new(Now::read());
         let error = ProtocolError::new(Code::TooMany, "this server is full; log in right after connecting");
         writer.hub.close(&victim, CloseReason::Error(error), &mut turn);
         writer.finish_turn(turn).await;

@@ -80,12 +80,12 @@ impl TlsAcceptor {
             match rt::unblock(move || files.load()).await {
                 Ok(LoadedTls { config, fingerprint, warning }) => {
                     *self.current.lock() = (Arc::new(config), fingerprint);
-                    log::info!(fingerprint:% = fingerprint; "new connections get the changed TLS certificate");
+                    log::info!(fingerprint:% = fingerprint; "reloaded the TLS certificate");
                     if let Some(warning) = warning {
                         log::warn!("{warning}");
                     }
                 }
-                Err(error) => log::error!("the old TLS certificate stays in use: {error:#}"),
+                Err(error) => log::error!("cannot reload the TLS certificate; keeping the previous one: {error:#}"),
             }
         }
     }
@@ -128,7 +128,7 @@ impl MaybeTlsStream {
         if first.is_some() && self.tls.is_required && !self.addr.ip().to_canonical().is_loopback() {
             let local_addr = self.tcp.local_addr().map_or_else(|_| "HOST:PORT".to_owned(), |addr| addr.to_string());
             let message =
-                format!("this server wants TLS from other machines; connect with hubbub --server tls://{local_addr}");
+                format!("this server requires TLS for remote clients; connect with hubbub --server tls://{local_addr}");
             let mut line = Vec::new();
             (format::UNDECIDED.encode_output)(&Outgoing::Closing(&ProtocolError::new(Code::NotAllowed, message), 0, &[]), &mut line);
             let _ = self.tcp.try_write(&[IoSlice::new(&line)]);
@@ -268,7 +268,7 @@ impl Session {
         while !ciphertext.is_empty() && self.read_closed.is_none() {
             self.tls.read_tls(&mut ciphertext).map_err(|error| error.kind())?;
             let state = self.tls.process_new_packets().map_err(|error| {
-                log::debug!("a TLS connection failed: {error}");
+                log::debug!("TLS connection failed: {error}");
                 match error {
                     rustls::Error::InvalidCertificate(_) => ErrorKind::ConnectionRefused,
                     _ => ErrorKind::InvalidData,
@@ -328,9 +328,10 @@ impl Session {
             return tcp.poll_readable(context);
         }
         if self.handshake_slot.is_none() {
-            match self.tls.wants_write() {
-                true => ready!(tcp.poll_writable(context)),
-                false => ready!(tcp.poll_readable(context)),
+            if self.tls.wants_write() {
+            ready!(tcp.poll_writable(context));
+            } else {
+            ready!(tcp.poll_readable(context));
             }
         }
         let slot = self.handshake_slot.get_or_insert_with(|| Box::pin(rt::acquire_time_slice()));

@@ -39,10 +39,10 @@ pub fn rewrite_binary(
     rewrite: impl FnOnce(&[u8], &mut Vec<u8>) -> usize,
 ) -> usize {
     let mut cursor = Cursor::new(frame);
-    let (header, _) = FrameHeader::parse(&mut cursor).ok().flatten().expect("the hub has encoded the frame");
+    let (header, _) = FrameHeader::parse(&mut cursor).ok().flatten().expect("the frame was encoded by the hub");
     let mut rest = cursor.position() as usize;
     push_binary(out, |out| rest += rewrite(&frame[rest..], out));
-    header.format((frame.len() - rest) as u64, out).expect("a vector grows");
+    header.format((frame.len() - rest) as u64, out).expect("writing to a Vec cannot fail");
     rest
 }
 
@@ -312,7 +312,7 @@ mod tests {
     fn frame(opcode: OpCode, is_final: bool, payload: &[u8]) -> Vec<u8> {
         let header = FrameHeader { opcode, is_final, mask: Some([7, 1, 9, 3]), ..FrameHeader::default() };
         let mut out = Vec::new();
-        Frame::from_payload(header, payload.to_vec().into()).format(&mut out).expect("a vector grows");
+        Frame::from_payload(header, payload.to_vec().into()).format(&mut out).expect("writing to a Vec cannot fail");
         out
     }
 

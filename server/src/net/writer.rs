@@ -199,7 +199,9 @@ impl Writer {
                 bytes += self.flush(client);
             }
             queue.complete_cycle();
-            started.iter().for_each(|started| self.hub.counters.delivery_latency.observe(started.elapsed()));
+            if let Some(started) = started {
+            self.hub.counters.delivery_latency.observe(started.elapsed());
+            }
         }
     }
 }
@@ -331,7 +333,7 @@ impl Recipient for Arc<dyn Remote> {
 
     /// Only logs, since the link's task detects the closed connection.
     fn on_stalled(&self, _: &Arc<Writer>, message: String) {
-        log::warn!(server = &**self.name(); "closing the link: {message}");
+        log::warn!(server = &**self.name(); "closing link: {message}");
     }
 }
 
@@ -395,7 +397,7 @@ impl Writer {
                     if !is_writable && (close_deadline.is_some() || (chunk.remaining(), stream.bytes_sent()) == before) =>
                 {
                     if recipient.outbox().is_open() {
-                        let message = format!("nothing was read of what was sent for {} s", stall_timeout.as_secs());
+                        let message = format!("no data was read for {} s", stall_timeout.as_secs());
                         recipient.on_stalled(&self, message);
                     }
                     return abort(&recipient);

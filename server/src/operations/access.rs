@@ -31,8 +31,8 @@ use std::sync::Arc;
 /// Maximum password length in bytes. Hashing is not noticeably slower at this length.
 const MAX_PASSWORD_BYTES: usize = 1_000;
 
-fn text_reply(text_reply: String) -> Reply {
-    Reply::Done(Done { summary: text_reply })
+fn text_reply(text: String) -> Reply {
+Reply::Done(Done { summary: text })
 }
 
 /// Returns a context for rejecting a command early, based on the cache. The command's transaction
@@ -61,7 +61,7 @@ fn parse_expiry(command: &Command<'_>, name: &str, now_ms: i64) -> Result<Option
     let Some(text) = command.text(name)? else { return Ok(None) };
     let invalid = || {
         ProtocolError::bad_argument(format!(
-            "{name} is a time or a length of time such as 90d, not {}",
+            "{name} must be a future time or a duration such as 90d, not {}",
             quote(&text)
         ))
     };
@@ -109,12 +109,12 @@ fn check_password(password: &str) -> Result<()> {
     if (MIN_PASSWORD_BYTES..=MAX_PASSWORD_BYTES).contains(&password.len()) {
         return Ok(());
     }
-    Err(ProtocolError::bad_argument(format!("a password has {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes")))
+    Err(ProtocolError::bad_argument(format!("a password must be {MIN_PASSWORD_BYTES} to {MAX_PASSWORD_BYTES} bytes long")))
 }
 
 fn find_account<'a>(cache: &'a AclCache, name: &str) -> Result<&'a Account> {
     let not_found =
-        || ProtocolError::new(Code::NoSuchClient, format!("there is no account {}; access lists all", quote(name)));
+        || ProtocolError::new(Code::NoSuchClient, format!("account {} does not exist; use access to list accounts", quote(name)));
     cache.account(name).ok_or_else(not_found)
 }
 
@@ -123,14 +123,14 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
     let name = command.required("name")?.into_owned();
     ClientName::parse(&name)?;
     if name.eq_ignore_ascii_case(EVERYONE) || name.starts_with(ANONYMOUS_PREFIX) {
-        return Err(ProtocolError::new(Code::BadName, format!("an account cannot be called {name}")));
+        return Err(ProtocolError::new(Code::BadName, format!("{name} is reserved and cannot be an account name")));
     }
     let action = command.choice("action", &["add", "change", "delete"])?;
     if action == Some("delete") {
         return commit_as_admin(call, text_reply(format!("deleted {name}")), move |context, cache, changes| {
             find_account(cache, &name)?;
             if !context.access.has_other_admin(&name) && cache.accounts().nth(1).is_some() {
-                let message = format!("{name} is the only admin; make somebody else an admin first");
+                let message = format!("{name} is the only admin; make another account an admin first");
                 return Err(ProtocolError::new(Code::NotAllowed, message));
             }
             cache.delete_account(&name, now_ms, changes);
@@ -239,15 +239,15 @@ fn account_name(caller: &Caller) -> Option<Arc<str>> {
 }
 
 pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
-    let no_account = || ProtocolError::new(Code::NotAllowed, "you have no account; log in first");
+    let no_account = || ProtocolError::new(Code::NotAllowed, "this command requires an account; log in first");
     let name = account_name(call.caller).ok_or_else(no_account)?;
     if !matches!(call.caller.principal(), Principal::Account(_, Credential::Password(_))) {
         return Err(ProtocolError::new(Code::NotAllowed, "log in with your password to change it"));
     }
     let password = call.command.required("password")?;
     commit_with_password(&password, call, text_reply("changed your password".to_owned()), move |context, hash| {
-        let (mut account, mut changes) =
-            (find_account(&context.access.cache(), &name)?.clone(), Changes::default());
+        let mut account = find_account(&context.access.cache(), &name)?.clone();
+        let mut changes = Changes::default();
         set_password(context, &mut account, hash, &mut changes);
         changes.accounts.insert(fold_case(&name).into(), Some(account));
         Ok(changes)
@@ -274,9 +274,9 @@ fn authorize_token_management(context: AclContext<'_>, account: &str) -> Result<
         return Ok(());
     }
     let action = if is_own {
-        "managing tokens with a narrow token or without a password"
+        "managing tokens with a restricted token or without a password"
     } else {
-        "a token of another account"
+        "managing another account's tokens"
     };
     access.require_admin(login, action)
 }
@@ -287,7 +287,8 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
     let stored_name = server.access.cache().account(name).map(|account| account.name.clone());
     let name = stored_name.unwrap_or_else(|| name.to_owned());
     let label = validate_short_text(&command.text("label")?.unwrap_or_default(), "a label")?;
-    let (expires_ms, restrictions) = (parse_expiry(command, "expires", now.unix_ms)?, parse_rules(command, MAX_TOKEN_RULES)?);
+    let expires_ms = parse_expiry(command, "expires", now.unix_ms)?;
+    let restrictions = parse_rules(command, MAX_TOKEN_RULES)?;
     let secret = new_token()?;
     let (id, hash) = token_id_and_hash(&secret);
     let reply = Reply::Token(TokenReply { token: secret, id: id.clone(), account: name.clone() });
@@ -295,7 +296,7 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
     let namespace = call.caller.principal().namespace();
     let is_limited = !server.access.is_admin(call.caller.login.as_deref());
     if is_limited && !server.token_quota.consume(&namespace, 1, now.instant) {
-        let message = format!("an account may create {MAX_TOKENS_PER_DAY} tokens a day; reuse one");
+        let message = format!("an account may create at most {MAX_TOKENS_PER_DAY} tokens per day; reuse an existing token");
         return Err(ProtocolError::new(Code::TooMany, message));
     }
 
@@ -305,12 +306,12 @@ fn create_token(call: Call<'_>, name: &str) -> Result<Outcome> {
         let account = find_account(&cache, &name)?;
         let TokenUsage { usable, bytes, prunable } = cache.token_usage(&name, now.unix_ms);
         if usable >= MAX_TOKENS {
-            let message = format!("{name} has {MAX_TOKENS} tokens already; delete those that nobody uses");
+            let message = format!("{name} already has {MAX_TOKENS} tokens; delete unused ones");
             return Err(ProtocolError::new(Code::TooMany, message));
         }
         if cache.issuers(issuer).count() > MAX_TOKEN_DEPTH {
             let message = format!(
-                "a chain of tokens may be {MAX_TOKEN_DEPTH} long; log in with a password to create one"
+                "a chain of tokens may be at most {MAX_TOKEN_DEPTH} long; log in with a password to create a token"
             );
             return Err(ProtocolError::new(Code::TooMany, message));
         }
@@ -346,7 +347,7 @@ fn delete_token(call: Call<'_>, id: String) -> Result<Outcome> {
         return Err(ProtocolError::new(Code::NotAllowed, "log in to delete a token"));
     }
     commit(call.into_context(), text_reply(format!("deleted the token {id}")), move |context| {
-        let not_found = || ProtocolError::bad_argument(format!("there is no token {}; access lists all", quote(&id)));
+        let not_found = || ProtocolError::bad_argument(format!("token {} does not exist; use access to list tokens", quote(&id)));
         let token = context.access.cache().token(&id).cloned().ok_or_else(not_found)?;
         let is_logout = context.principal().token() == Some(&id);
         if !is_logout {
@@ -372,12 +373,12 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
     let grantee = call.command.required("who")?.into_owned();
     let subject = call.command.required("subject")?.parse::<Subject>()?;
     if subject.kind == SubjectKind::Channel && is_system_channel(&subject.pattern) && !is_dead_letter_channel(&subject.pattern) {
-        let message = "of the channels that start with $, only those below $dead can have rules";
+        let message = "rules cannot apply to channels that start with $, except those below $dead";
         return Err(ProtocolError::new(Code::BadChannel, message));
     }
     // Such a rule would match no topic, so a denial would fail open.
     if access.is_some() && subject.pattern.split(['.', '/']).any(|level| level == "+") {
-        return Err(ProtocolError::new(Code::BadChannel, "that is how MQTT writes it; a/+/# is a.*.> here"));
+        return Err(ProtocolError::new(Code::BadChannel, "rules do not use MQTT wildcards; write a/+/# as a.*.>"));
     }
     let text = hubbub_shared::access::describe_change(&grantee, &subject, access);
     commit_as_admin(call, text_reply(text), move |_, cache, changes| {
@@ -391,7 +392,7 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
 
 /// Sets the welcome message that new clients receive on all servers.
 pub(super) fn set_server_welcome(call: Call<'_>, text: String, reply: Reply) -> Result<Outcome> {
-    call.server.access.require_admin(call.caller.login.as_deref(), "the server's welcome")?;
+    call.server.access.require_admin(call.caller.login.as_deref(), "setting the server's welcome message")?;
     commit_as_admin(call, reply, move |_, _, changes| {
         changes.welcome = Some(text.clone());
         Ok(())
@@ -410,7 +411,7 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
     let is_own =
         grantee.is_some() && own_account.as_deref().zip(grantee.as_deref()).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
     if !is_own {
-        server.access.require_admin(login, "what others may do")?;
+        server.access.require_admin(login, "viewing the permissions of other accounts")?;
     }
     if let Some(grantee) = grantee.as_deref().filter(|grantee| !grantee.eq_ignore_ascii_case(EVERYONE)) {
         find_account(&server.access.cache(), grantee)?;
@@ -419,7 +420,7 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
     let permission = match permission.parse::<Access>()? {
         Access::Read => Permission::Read,
         Access::Write => Permission::Write,
-        _ => return Err(ProtocolError::bad_argument("ask about read or write")),
+        _ => return Err(ProtocolError::bad_argument("right must be read or write")),
     };
     let subject: Subject = command.required("subject")?.parse()?;
     let (allowed, reason) = server.access.explain(grantee.as_deref().unwrap_or(EVERYONE), permission, &subject);
@@ -486,7 +487,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
         clients = server.hub.clients.all().into_iter().filter(belongs_to_account).collect();
     }
     if clients.is_empty() {
-        let message = format!("no client called {name} is connected to this server; clients lists all");
+        let message = format!("no client named {name} is connected to this server; use clients to list them");
         return Err(ProtocolError::new(Code::NoSuchClient, message));
     }
     let reason = if reason.is_empty() { "an admin closed your connection".to_owned() } else { reason };
@@ -520,7 +521,7 @@ pub(super) fn ban(call: Call<'_>) -> Result<Outcome> {
     let is_protected = |addr: IpAddr| is_localhost(addr) || addr == own_addr;
     if target.parse().is_ok_and(is_protected) {
         let message =
-            format!("a ban of {target} would lock out you or the operator; ban an account, or another address");
+            format!("banning {target} would lock out you or the operator; ban an account or a different address");
         return Err(ProtocolError::bad_argument(message));
     }
     let reason = validate_short_text(&call.command.text("reason")?.unwrap_or_default(), "a reason")?;

@@ -58,7 +58,7 @@ pub(super) fn commit_then(
         }
         let changes = plan(context)?;
         if adds_rows(&access.cache(), &changes) && !access.has_capacity(access.is_admin(context.login)) {
-            return Err(ProtocolError::new(Code::TooMany, "there are too many accounts, tokens, rules and bans"));
+            return Err(ProtocolError::new(Code::TooMany, "too many accounts, tokens, rules and bans"));
         }
         Ok(changes)
     };

@@ -122,7 +122,7 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
     if since.is_some() {
         if group.is_some() {
             return Err(ProtocolError::bad_argument(
-                "since is for groups with ack=on only: the members of others share new messages",
+                "since requires ack=on in a group, because other groups receive only new messages",
             ));
         }
         let client = call.caller.client()?;
@@ -182,7 +182,7 @@ fn parse_replay_start(command: &Command<'_>, now_ms: i64) -> Result<Option<Repla
         Since::AfterId(id) => Ok(Some(ReplayStart::After(id.into()))),
         Since::Time(at_ms) => Ok(Some(ReplayStart::At(at_ms))),
         _ => Err(ProtocolError::bad_argument(
-            "since must be a message's id, a time or an age here; each server counts its own seq",
+            "since must be a message id, a time or an age here, because seq differs between servers",
         )),
     }
 }
@@ -229,7 +229,7 @@ impl super::Server {
 fn parse_group_name(text: &str) -> Result<Arc<str>> {
     ClientName::parse(text).map(|name| name.shared()).map_err(|_| {
         let message = format!(
-            "the group {} must be named like a client: up to {MAX_NAME_BYTES} of A-Z a-z 0-9 _ - .",
+            "invalid group name {}: expected up to {MAX_NAME_BYTES} characters from A-Z a-z 0-9 _ - .",
             quote(text)
         );
         ProtocolError::new(Code::BadName, message)
@@ -242,7 +242,7 @@ pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
     let previous = client.subscriptions();
     call.turn.consume_budget(patterns.len() * (ENTRY_COST + previous.len()));
     if let Some(pattern) = patterns.iter().find(|p| !previous.iter().any(|s| s.pattern == **p)) {
-        let message = format!("you are not subscribed to {pattern}; whoami lists what you are subscribed to");
+        let message = format!("not subscribed to {pattern}; use whoami to list your subscriptions");
         return Err(ProtocolError::new(Code::NotSubscribed, message));
     }
     for pattern in &patterns {
@@ -279,7 +279,7 @@ pub(super) fn parse_since(command: &Command<'_>, name: &str, now_ms: i64) -> Res
         return Ok(Since::Time(at_ms));
     }
     let expected =
-        "must be a message's id or seq (messages after it), a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
+        "must be a message id or seq, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
     Err(ProtocolError::bad_argument(format!("{name} {expected}, not {}", quote(&text))))
 }
 

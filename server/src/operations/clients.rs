@@ -120,10 +120,11 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
     };
     ClientName::parse(bare_name)?;
     let not_connected = || {
-        let message = format!("no client called {bare_name} is connected; the command clients lists all");
+        let message = format!("no client named {bare_name} is connected; use clients to list them");
         ProtocolError::new(Code::NoSuchClient, message)
     };
-    let (mut local, mut remote) = (hub.clients.find(bare_name), cluster.locate_client(bare_name));
+    let mut local = hub.clients.find(bare_name);
+    let mut remote = cluster.locate_client(bare_name);
     let local_owner = local.first().map(|client| cluster.owner(client));
     let is_local = server.is_none_or(|server| server.eq_ignore_ascii_case(&hub.name));
     let owner = match (server, &local_owner) {
@@ -132,7 +133,7 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
         (Some(server), _) => {
             let Some(targets) = cluster.target_by_name(server) else {
                 let message =
-                    format!("no server {} is connected; servers lists those that are", quote(server));
+                    format!("server {} is not connected; use servers to list the connected ones", quote(server));
                 return Err(ProtocolError::new(Code::NoSuchClient, message));
             };
             match remote.iter().find(|location| location.server.eq_ignore_ascii_case(server)) {
@@ -147,7 +148,7 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
                 let names: Vec<String> =
                     remote.iter().map(|location| format!("{bare_name}@{}", location.server)).collect();
                 let message =
-                    format!("several servers have a client called {bare_name}: say {}", names.join(" or "));
+                    format!("several servers have a client named {bare_name}; specify {}", names.join(" or "));
                 return Err(ProtocolError::new(Code::Ambiguous, message));
             }
             first
@@ -159,7 +160,7 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
     remote.retain(|location| location.owner == owner);
     let servers = into_remote_servers(remote.iter().filter_map(|location| location.peer.clone()).collect());
     if let (true, true, Some(location)) = (local.is_empty(), servers.is_empty(), remote.first()) {
-        let message = format!("{bare_name} is on {}, which cannot be reached at the moment", location.server);
+        let message = format!("{bare_name} is on {}, which is currently unreachable", location.server);
         return Err(ProtocolError::new(Code::Timeout, message));
     }
     Ok(Connections { name: bare_name.to_owned(), local, remote: GatherTargets { servers, ..GatherTargets::default() } })
@@ -181,7 +182,7 @@ fn collect_successes<T: DeserializeOwned>(local: Option<Result<T>>, gathered: &m
     }
     if successes.is_empty() {
         let timed_out = || {
-            let message = format!("{} did not answer in time", gathered.missing.join(", "));
+            let message = format!("{} did not respond in time", gathered.missing.join(", "));
             ProtocolError::new(Code::Timeout, message)
         };
         return Err(last_error.unwrap_or_else(timed_out));
@@ -217,7 +218,7 @@ pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
     let scope = command.choice("scope", &["server", "cluster"])?;
     let matching = command.text("match")?.map(|pattern| pattern.into_owned());
     if matching.as_ref().is_some_and(|pattern| pattern.len() > MAX_NAME_PATTERN_BYTES) {
-        let message = format!("a pattern for names may have at most {MAX_NAME_PATTERN_BYTES} bytes");
+        let message = format!("a name pattern must be at most {MAX_NAME_PATTERN_BYTES} bytes");
         return Err(ProtocolError::new(Code::TooLarge, message));
     }
     let limit = command.number("limit")?.map_or(DEFAULT_LIST_ROWS, |n| n.min(MAX_LIST_ROWS as u64) as usize);
@@ -298,7 +299,7 @@ fn direct_reply(local: Option<Result<DirectReceipt>>, gathered: &mut GatheredRes
 pub(super) fn welcome(call: Call<'_>) -> Result<Outcome> {
     let Call { server, command, .. } = call;
     let scope = command.choice("scope", &["me", "server"])?.unwrap_or("me");
-    let text = command.text("text")?.map(|t| validate_short_text(&t, "a welcome")).transpose()?;
+    let text = command.text("text")?.map(|t| validate_short_text(&t, "a welcome message")).transpose()?;
     let uses_text_protocol = call.caller.uses_text_protocol();
     let reply = |text: String| {
         if text.is_empty() && uses_text_protocol {

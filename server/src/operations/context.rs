@@ -114,8 +114,7 @@ impl Server {
     /// `storage` if the servers share no database.
     pub fn engine(&self) -> Result<&Engine> {
         let message =
-            "this needs a database that all servers share, and this cluster runs with --store memory; \
-            use --store postgres://…";
+            "this operation requires a shared database, but the cluster runs with --store memory; use --store postgres://…";
         self.engine.as_ref().ok_or_else(|| ProtocolError::new(Code::Storage, message))
     }
 
@@ -127,11 +126,11 @@ impl Server {
     /// Returns the limits that apply to a caller. Clients that must still log in get smaller
     /// buffers.
     pub fn limits_for(&self, caller: &Caller) -> &Limits {
-        match caller.login.as_ref().is_some_and(|login| login.is_authenticated())
-            || self.access.has_any_permission(None, None)
-        {
-            true => &self.hub.limits,
-            false => &self.pre_login_limits,
+        let is_authenticated = caller.login.as_ref().is_some_and(|login| login.is_authenticated());
+        if is_authenticated || self.access.has_any_permission(None, None) {
+        &self.hub.limits
+        } else {
+        &self.pre_login_limits
         }
     }
 
@@ -232,7 +231,8 @@ impl Caller {
     /// Reloads the name, login and rate limiter from the connection, for example after a login.
     pub fn refresh(&mut self) {
         if let Some(client) = &self.client {
-            (self.name, self.login) = (client.name(), client.login());
+            self.name = client.name();
+            self.login = client.login();
             self.rate = client.rate_limiter();
         }
     }
@@ -260,7 +260,7 @@ impl Caller {
 
     /// Returns the caller's connection. Fails with `not-allowed` if it has none.
     pub fn client(&self) -> Result<&Arc<Client>> {
-        let message = "this needs a connection that stays open";
+        let message = "this operation requires an open connection";
         self.client.as_ref().ok_or_else(|| ProtocolError::new(Code::NotAllowed, message))
     }
 }
@@ -392,7 +392,7 @@ pub fn scatter_gather_then<T: Send + 'static>(
     collect: impl FnOnce(GatheredResponses<'_>) -> T + Send + 'static,
     finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
 ) -> Result<Outcome> {
-    let request = serde_json::to_string(request).expect("a question serializes to JSON");
+    let request = serde_json::to_string(request).expect("peer requests serialize to JSON");
     let output = Arc::new(Mutex::new(None));
     let slot = output.clone();
     send_peer_request(ctx, &request, targets, timeout, move |responses| {
@@ -411,8 +411,8 @@ fn send_peer_request(
     finish: impl FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome> + Send + 'static,
 ) -> Result<()> {
     let RequestContext { server, caller, id, turn } = ctx;
-    let (reply_to, finish) =
-        (ReplyTo::Client(caller.client()?.clone(), id.map(Into::into)), Box::new(finish));
+    let reply_to = ReplyTo::Client(caller.client()?.clone(), id.map(Into::into));
+    let finish = Box::new(finish);
     server.services.scatter_gather(&server.hub, GatherRequest { query: request, targets, timeout, reply_to, on_complete: finish }, turn);
     Ok(())
 }
@@ -459,7 +459,7 @@ pub(super) fn merge_lists<L: Merge + Default>(
         }
         for response in gathered.responses.iter().flatten() {
             if let Err(error) = lists::merge(&mut list, response) {
-                log::warn!("cannot decode a part of a list: {error}");
+                log::warn!("cannot decode a partial list: {error}");
                 gathered.missing.push(gathered.hub.name.clone());
             }
         }
@@ -502,7 +502,7 @@ pub fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome
 
 /// Returns the error for a channel that exists on no server.
 pub fn no_such_channel(name: &str) -> ProtocolError {
-    let message = format!("there is no channel {}; subscribe or create makes one", quote(name));
+    let message = format!("channel {} does not exist; create it with subscribe or create", quote(name));
     ProtocolError::new(Code::NoSuchChannel, message)
 }
 
@@ -524,7 +524,7 @@ pub fn validate_short_text(text: &str, field: &str) -> Result<String> {
     let max = hubbub_shared::limits::MAX_SHORT_TEXT_BYTES;
     let text = text.trim();
     if text.len() > max {
-        let message = format!("{field} may have at most {max} bytes, not {}", text.len());
+        let message = format!("{field} must be at most {max} bytes, not {}", text.len());
         return Err(ProtocolError::new(Code::TooLarge, message));
     }
     Ok(text.to_owned())

@@ -94,7 +94,7 @@ impl Server {
         let (Ok((Envelope { from, failure: Some(failure), .. }, mut message)), Some(source)) =
             (envelope::decode(job), &job.channel)
         else {
-            return Err(ProtocolError::new(Code::Internal, "its row in the database is damaged"));
+            return Err(ProtocolError::new(Code::Internal, "the job's database row is corrupt"));
         };
         if failure.is_cycle(source, &message.headers) {
             // The message is already in that channel, and publishing a copy would create a loop.

@@ -140,7 +140,7 @@ impl DurableBatch {
     pub fn submit(self, server: &Server) -> Result<(), ProtocolError> {
         let Some(store) = server.store.as_ref().filter(|_| server.hub.channels.tail.origin().is_some())
         else {
-            let message = format!("{} is kept on disk, and this server has no database", self.channel.name);
+            let message = format!("{} is a durable channel, but this server has no database", self.channel.name);
             return Err(ProtocolError::new(Code::Storage, message));
         };
         if !store.has_capacity(self.bytes()) {
@@ -153,7 +153,7 @@ impl DurableBatch {
     /// Delivers the new messages, and acknowledges both new and duplicate ones.
     fn deliver(&self, hub: &Hub, turn: &mut TurnContext) -> Result<(), ProtocolError> {
         if self.session.is_some() && self.segments.is_empty() {
-            return Err(ProtocolError::new(Code::NameTaken, "the session was taken over, or deleted"));
+            return Err(ProtocolError::new(Code::NameTaken, "the session was taken over or deleted"));
         }
         hub.groups.notify_new_jobs(&self.groups);
         let items: Vec<Item<'_>> = self.messages.iter().map(|(_, record)| record.item).collect();
@@ -178,7 +178,7 @@ impl DurableBatch {
             if !keys.is_empty() {
                 let receipt = PublishReceipt { origin: hub.channels.tail.origin().cloned(), published };
                 let mut dedup = hub.dedup.lock();
-                keys.iter().for_each(|keys| {
+                for keys in &keys {
                     let receipt = PublishReceipt { published: published.advanced_by(keys.index), ..receipt.clone() };
                     dedup.record_remote(
                         &self.channel.name,
@@ -186,7 +186,7 @@ impl DurableBatch {
                         &receipt,
                         turn.now.instant,
                     );
-                });
+                }
             }
             self.reply(messages, published, hub, turn);
             if let Some(result_tx) = &self.result_tx {
@@ -412,7 +412,9 @@ impl WriteOp for InDoubtCommit {
     }
 
     fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext) {
-        self.0.into_iter().for_each(|batch| Box::new(batch).finish(result.clone(), hub, turn));
+        for batch in self.0 {
+        Box::new(batch).finish(result.clone(), hub, turn);
+        }
     }
 }
 

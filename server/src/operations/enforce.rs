@@ -81,6 +81,10 @@ impl Server {
         let mut caller = Caller::new(client.clone());
         // A generated name may be in use.
         let fallbacks = std::iter::from_fn(hubbub_hub::random_name);
-        name.into_iter().chain(fallbacks).any(|name| self.rename(&mut caller, name, turn).is_ok());
+        for name in name.into_iter().chain(fallbacks) {
+        if self.rename(&mut caller, name, turn).is_ok() {
+        break;
+        }
+        }
     }
 }

@@ -56,7 +56,9 @@ impl<'b> PublishBatch<'b> {
         turn: &TurnContext,
     ) -> Result<()> {
         let grant = server.authorize_publish(caller, &naming.channel(&name), turn.now)?;
-        (self.name, self.max_len, self.grant) = (name, server.max_batch_len(&grant), Some(grant));
+        self.max_len = server.max_batch_len(&grant);
+        self.name = name;
+        self.grant = Some(grant);
         Ok(())
     }
 
@@ -81,7 +83,7 @@ impl<'b> PublishBatch<'b> {
         server: &Server,
         turn: &mut TurnContext,
     ) -> Result<Option<PublishOutcome>> {
-        let grant = self.grant.as_ref().expect("a run with messages has begun");
+        let grant = self.grant.as_ref().expect("begin is called before publish");
         self.max_len = 0;
         let items: &[Item<'_>] = match &self.messages[..] {
             [only] => &[only.item()],

@@ -37,12 +37,12 @@ pub(super) fn parse_consumer_config(command: &Command<'_>, has_group: bool) -> R
     if command.flag("ack")? != Some(true) {
         let ack_option = ["in_flight", "wait", "attempts"].into_iter().find(|name| command.value(name).is_some());
         return match ack_option {
-            Some(name) => Err(ProtocolError::bad_argument(format!("{name} needs ack=on"))),
+            Some(name) => Err(ProtocolError::bad_argument(format!("{name} requires ack=on"))),
             None => Ok(None),
         };
     }
     if !has_group {
-        return Err(ProtocolError::bad_argument("ack=on needs group=NAME: it is for messages that members share"));
+        return Err(ProtocolError::bad_argument("ack=on requires group=NAME"));
     }
     Ok(Some(ConsumerConfig {
         max_in_flight: number("in_flight", 1, MAX_IN_FLIGHT)? as usize,
@@ -58,7 +58,7 @@ pub(super) fn create_and_join(call: Call<'_>, mut keys: Vec<GroupKey>, since_ms:
     let Some((_, group)) = keys.first() else { return join(call.into_context()) };
     if validate_channel_name(&format!("$dead.{group}")).is_err() {
         let message = format!(
-            "the group {} must have a name that a channel could have: what it cannot do goes to $dead.GROUP",
+            "invalid group name {}: it must be valid in a channel name, because dead letters are published to $dead.GROUP",
             quote(group)
         );
         return Err(ProtocolError::new(Code::BadName, message));
@@ -66,7 +66,7 @@ pub(super) fn create_and_join(call: Call<'_>, mut keys: Vec<GroupKey>, since_ms:
     call.caller.client()?;
     for (pattern, _) in &keys {
         if is_server_local(pattern.as_str()) || is_inbox(pattern.as_str()) {
-            let message = format!("{pattern} cannot have groups with ack=on; its messages are not kept");
+            let message = format!("{pattern} cannot have groups with ack=on, because its messages are not stored");
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
     }
@@ -80,7 +80,7 @@ fn parse_duration(command: &Command<'_>, name: &str) -> Result<Option<Duration>>
         Ok(value) if value <= MAX_JOB_TIME => Ok(Some(value)),
         _ => {
             let message =
-                format!("{name} must be a time such as 30s or 5m, at most a day, not {}", quote(&text));
+                format!("{name} must be a duration of at most a day, such as 30s or 5m, not {}", quote(&text));
             Err(ProtocolError::bad_argument(message))
         }
     }
@@ -99,8 +99,7 @@ fn complete(call: Call<'_>, retry_after: Option<Duration>, action: &str) -> Resu
                 Ok(true) => hub.send(&client, &Outgoing::Ok(id.as_deref(), &reply), 0, turn),
                 Ok(false) => hub.send_error(&client, id.as_deref(), &unknown_delivery(&delivery), turn),
                 Err(_) => {
-                    let message = "the database has not stored this answer yet; the server keeps trying, \
-                        and the message may be delivered again";
+                    let message = "the database has not stored this acknowledgment yet; the server will retry, but the message may be redelivered";
                     hub.send_error(&client, id.as_deref(), &ProtocolError::new(Code::Storage, message), turn)
                 }
             };
@@ -174,7 +173,7 @@ pub(super) fn group(call: Call<'_>) -> Result<Outcome> {
     let key: GroupKey = (Pattern::parse(&command.required("channel")?)?, command.required("group")?.into());
     let engine = server.engine()?.clone();
     let Some(group) = server.hub.groups.find(&key) else {
-        let message = format!("{} has no group {} with ack=on; groups lists them", key.0, quote(&key.1));
+        let message = format!("{} has no group {} with ack=on; use groups to list them", key.0, quote(&key.1));
         return Err(ProtocolError::bad_argument(message));
     };
     let login = caller.login.as_deref();

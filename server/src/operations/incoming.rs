@@ -57,7 +57,7 @@ impl WriteOp for Incoming {
         transaction.take_incoming(&names, Incoming::MAX_MESSAGES, MAX_BYTES, &mut |name, record| {
             let channel = channels.iter().find(|channel| *channel.name == *name);
             let (Some(channel), Ok(from)) = (channel, ClientName::parse(record.from)) else {
-                return log::warn!(channel = name; "a message in hubbub.incoming has no valid sender, and is dropped");
+                return log::warn!(channel = name; "dropping a message in hubbub.incoming: invalid sender");
             };
             let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
             batches.push(DurableBatch::new(channel, &publisher, &from, &[item(&record)], Vec::new(), at));
@@ -66,7 +66,9 @@ impl WriteOp for Incoming {
     }
 
     fn for_each_batch(&self, visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {
-        self.batches.iter().for_each(|batch| batch.for_each_batch(visit));
+        for batch in &self.batches {
+        batch.for_each_batch(visit);
+        }
     }
 
     fn in_doubt_check(&self) -> Option<Box<dyn WriteOp>> {
@@ -74,7 +76,9 @@ impl WriteOp for Incoming {
     }
 
     fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext) {
-        self.batches.into_iter().for_each(|batch| Box::new(batch).finish(result.clone(), hub, turn));
+        for batch in self.batches {
+        Box::new(batch).finish(result.clone(), hub, turn);
+        }
         let _ = self.committed_tx.send(result.is_ok());
     }
 }

@@ -23,7 +23,7 @@ impl PendingLogin {
     pub fn poll(&mut self, server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> Option<Result<()>> {
         let verified = self.verification.take()?;
         Some(verified.and_then(|()| {
-            let login = self.login.take().expect("only the password of an account can be correct");
+            let login = self.login.take().expect("a correct password implies an account");
             server.accept_audited(client, login, "password", turn)
         }))
     }
@@ -46,7 +46,7 @@ impl Server {
             if let Some(verification) = self.passwords.verify(client, name, secret, hash)? {
                 return Ok(Some(PendingLogin { verification, login }));
             }
-            let login = login.expect("only the password of an account is cached");
+            let login = login.expect("a cached password implies an account");
             return self.accept_audited(client, login, "password", turn).map(|()| None);
         }
         // Tokens cannot be guessed, so failed attempts are not throttled.
@@ -173,7 +173,7 @@ pub(super) fn login(call: Call<'_>) -> Result<Outcome> {
     let (name, secret) = match (name, token, password) {
         (Some(name), None, Some(password)) | (None, Some(name), Some(password)) => (Some(name), password),
         (None, Some(token), None) => (None, token),
-        _ => return Err(ProtocolError::bad_argument("login needs a name and a password, or a token")),
+        _ => return Err(ProtocolError::bad_argument("login requires a name and a password, or a token")),
     };
     let client = call.caller.client()?.clone();
     let pending = call.server.log_in(&client, name.as_deref(), &secret, call.turn)?;

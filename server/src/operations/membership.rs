@@ -86,7 +86,7 @@ impl PendingJoin {
             return self.propagate(ctx);
         }
         if attempts_left == 0 {
-            return Err(ProtocolError::new(Code::Storage, "the group is being changed by others; try again"));
+            return Err(ProtocolError::new(Code::Storage, "the group was modified concurrently; try again"));
         }
 
         let is_limited = has_accounts && !access.is_admin(login);
@@ -181,12 +181,12 @@ impl CreateGroups {
         let (total, owned) = groups::count(sql, owner)?;
         if !absent.is_empty() && total + absent.len() > self.max_groups {
             let message =
-                format!("the hub has {total} groups with ack=on; an admin can make room with group delete");
+                format!("the hub already has {total} groups with ack=on; an admin can remove one with group delete");
             return Ok(Err(ProtocolError::new(Code::TooMany, message)));
         }
         if absent.len() + ownerless.len() > self.max_owned.saturating_sub(owned) {
             let message = format!(
-                "an account may own {} groups with ack=on; reuse or delete one of yours",
+                "an account may own at most {} groups with ack=on; reuse or delete one of yours",
                 self.max_owned
             );
             return Ok(Err(ProtocolError::new(Code::TooMany, message)));
@@ -196,7 +196,8 @@ impl CreateGroups {
             groups::set_owner(sql, row.queue, owner)?;
             rows.push(Group { owner: self.owner.clone(), ..row });
         }
-        let (now_ms, mut backfills) = (Now::read().unix_ms + self.id_lead_ms, Vec::new());
+        let now_ms = Now::read().unix_ms + self.id_lead_ms;
+        let mut backfills = Vec::new();
         for (pattern, name) in absent {
             let row = groups::create(sql, name, pattern.as_str(), owner, MessageId::hlc_at(now_ms))?;
             if let Some(since_ms) = self.since_ms {

@@ -61,7 +61,7 @@ pub(super) fn topic(call: Call<'_>) -> Result<Outcome> {
     let name = validate_channel_name(&name)?.to_owned();
     let Some(text) = call.command.text("topic")? else { return topic_reply(&server.hub, name) };
     let topic = Some(validate_short_text(&text, "a topic")?);
-    reject_system_channel(&name, "describe")?;
+    reject_system_channel(&name, "set the topic of")?;
     call.caller.authorize(Permission::Write, SubjectKind::Channel, &name, &server.access)?;
 
     let update = ChannelUpdate { topic, must_exist: true, ..ChannelUpdate::default() };
@@ -154,7 +154,7 @@ impl Server {
     /// Reserves this server's resources for one more permanent channel.
     fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<Lease> {
         if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
-            let message = format!("the hub has {MAX_PERMANENT_CHANNELS} permanent channels, which is the limit");
+            let message = format!("the hub has reached its limit of {MAX_PERMANENT_CHANNELS} permanent channels");
             return Err(ProtocolError::new(Code::TooMany, message));
         }
         if !memory::may_hold(0) {
@@ -271,7 +271,7 @@ impl UpdatePlan {
 /// Rejects system channels. `action` is the verb for the error message.
 fn reject_system_channel(channel: &str, action: &str) -> Result<()> {
     if is_system_channel(channel) {
-        let message = format!("channels that start with $ belong to the hub; you cannot {action} them");
+        let message = format!("cannot {action} a channel that starts with $: these are reserved for the hub");
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     Ok(())

@@ -71,7 +71,7 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
     check_quotas(&call)?;
     let operation: fn(Call<'_>) -> Result<Outcome> = match spec.op {
         Op::Publish | Op::Hello | Op::Quiet | Op::Close => {
-            return Err(ProtocolError::new(Code::Internal, format!("{} is not run from here", spec.name)));
+            return Err(ProtocolError::new(Code::Internal, format!("{} must be handled by the protocol", spec.name)));
         }
         Op::Help => server::help,
         Op::Name => clients::name,

@@ -47,7 +47,7 @@ pub(super) fn unretain(call: Call<'_>) -> Result<Outcome> {
     let channel = validate_channel_name(&call.command.required("channel")?)?.to_owned();
     let text = format!("deleted the retained message of {channel}");
     let not_found =
-        ProtocolError::bad_argument(format!("no retained message of {channel} is stored; retained lists them"));
+        ProtocolError::bad_argument(format!("{channel} has no retained message; use retained to list them"));
     let deleted = store(call.server)?.transact(move |sql| retained::delete(sql, &channel));
     spawn_then(call.into_context(), deleted, move |ctx, deleted| {
         let existed = deleted?;
@@ -86,7 +86,7 @@ pub(super) fn sessions(call: Call<'_>) -> Result<Outcome> {
 
 pub(super) fn discard(call: Call<'_>) -> Result<Outcome> {
     let text = call.command.required("session_id")?;
-    let not_found = ProtocolError::bad_argument(format!("there is no session {}; sessions lists them", quote(&text)));
+    let not_found = ProtocolError::bad_argument(format!("session {} does not exist; use sessions to list them", quote(&text)));
     let Ok(id) = text.parse() else { return Err(not_found) };
     let deleted = store(call.server)?.transact(move |sql| sessions::delete(sql, id));
     spawn_then(call.into_context(), deleted, move |ctx, existed| {

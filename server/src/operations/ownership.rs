@@ -85,7 +85,8 @@ pub(super) fn check_unused_then(
         return finish(ctx, hub.channels.find(&channel).is_none());
     }
 
-    let (targets, since, limit) = (cluster.all_targets(), Since::Start, 1);
+    let targets = cluster.all_targets();
+    let (since, limit) = (Since::Start, 1);
     let request = PeerRequest::History { channel: channel.clone(), limit, since };
     let all_reachable = targets.missing.is_empty();
     let finish = move |ctx: RequestContext<'_>, is_unused_elsewhere: bool| {
@@ -123,7 +124,7 @@ impl Server {
             Some(owner) if owner.namespace() == principal.namespace() => return Ok(()),
             None if self.can_write(principal, pattern) => return Ok(()),
             None if is_anonymous => {
-                format!("a group with ack=on needs an account or write access to {pattern}; log in first")
+                format!("a group with ack=on requires an account or write access to {pattern}; log in first")
             }
             None => format!(
                 "the group {group} has no owner; join it once with read-write access to {pattern}, or choose another name"

@@ -183,7 +183,9 @@ impl Server {
                     return (range, Ok(Some(receipt)));
                 }
                 // The first attempt was delivered, but may have failed to enqueue its jobs.
-                keys.iter().for_each(|keys| dedup.renew(grant.name(), keys, turn.now.instant));
+                for segment_keys in &keys {
+                dedup.renew(grant.name(), segment_keys, turn.now.instant);
+                }
                 let publisher = Publisher {
                     client: caller.client.as_ref(),
                     receipt: messages.receipt,

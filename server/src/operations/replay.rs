@@ -93,7 +93,7 @@ pub enum ReplayMode {
 pub fn replay(ctx: RequestContext<'_>, subscriptions: Vec<Subscription>, start: ReplayStart, mode: ReplayMode) -> Result<Outcome> {
     if subscriptions.iter().filter(|subscription| subscription.pattern.has_wildcards()).count() > MAX_REPLAYED_PATTERNS {
         let message = format!(
-            "since works with at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; subscribe to the others separately"
+            "since supports at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; subscribe to the others separately"
         );
         return Err(ProtocolError::new(Code::TooMany, message));
     }

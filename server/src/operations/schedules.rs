@@ -51,7 +51,7 @@ fn store_schedule(call: Call<'_>, DueTime { at_ms, delay }: DueTime, adds_sequen
     let name = command.required("channel")?;
     let channel = validate_channel_name(&name)?;
     if is_inbox(channel) {
-        let message = "nothing can be scheduled for an inbox: it ends with its client";
+        let message = "cannot schedule a message for an inbox, which is removed when its client disconnects";
         return Err(ProtocolError::new(Code::NotAllowed, message));
     }
     caller.authorize(Permission::Write, SubjectKind::Channel, channel, &server.access)?;
@@ -110,15 +110,15 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
     let local = || Some(clock::parse(text, &Local::now()).ok()?.timestamp_millis());
     let Some(due_ms) = relative.or_else(rfc3339).or_else(unix).or_else(local) else {
         return invalid(format!(
-            "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or how long from now, such as 20m, not {}",
+            "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m, not {}",
             quote(text)
         ));
     };
     if due_ms < now_ms {
-        return invalid(format!("{text} is over: it is {} now", Timestamp::from_unix_ms(now_ms)));
+        return invalid(format!("{text} is in the past; the current time is {}", Timestamp::from_unix_ms(now_ms)));
     }
     if due_ms - now_ms > MAX_SCHEDULE_AHEAD.as_millis() as i64 {
-        return invalid("a message can be scheduled up to a year ahead".to_owned());
+        return invalid("a message can be scheduled at most a year ahead".to_owned());
     }
     Ok(DueTime { at_ms: due_ms, delay })
 }
@@ -238,7 +238,7 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
         (Some(text), None) => {
             let id = text.parse().map_err(|_| {
                 ProtocolError::bad_argument(format!(
-                    "{} is not the id of a schedule; schedules lists all",
+                    "{} is not a schedule id; use schedules to list them",
                     quote(&text)
                 ))
             })?;
@@ -251,12 +251,12 @@ pub(super) fn cancel(call: Call<'_>) -> Result<Outcome> {
             let scoped = scoped_key(&server.key_scope(caller), channel, check_key(&key)?);
             (format!("{key} in {channel}"), None, Some(scoped))
         }
-        _ => return Err(ProtocolError::bad_argument("cancel needs schedule_id, or else channel and key")),
+        _ => return Err(ProtocolError::bad_argument("cancel requires either schedule_id, or channel and key")),
     };
     let cancellation = CancelRequest::new(server, caller)?.cancel(key, id, None);
     spawn_then(call.into_context(), cancellation, move |_, canceled| match canceled? {
         Some(schedule) => reply_done(format!("cancelled {}", schedule.id)),
-        None => Err(ProtocolError::bad_argument(format!("nothing is scheduled as {name}; schedules lists all"))),
+        None => Err(ProtocolError::bad_argument(format!("schedule {name} does not exist; use schedules to list them"))),
     })
 }
 
@@ -329,7 +329,9 @@ impl CancelRequest {
         if let (None, Some(id)) = (&found, id) {
             let by_id = self.schedules.by_id(id, self.tenant).await?;
             found = by_id.filter(|schedule| channel.is_none() || schedule.channel == channel);
-            found.iter().try_for_each(|schedule| self.authorize(schedule))?;
+            if let Some(schedule) = &found {
+            self.authorize(schedule)?;
+            }
         }
         let Some(schedule) = found else { return Ok(None) };
         Ok(self.schedules.cancel(&schedule).await?.then_some(schedule.value))
@@ -355,7 +357,7 @@ impl CancelRequest {
         }
         Err(ProtocolError::new(
             Code::NotAllowed,
-            format!("{from} has scheduled this; only {from} and admins can cancel it"),
+            format!("this schedule belongs to {from}; only {from} or an admin can cancel it"),
         ))
     }
 }
@@ -391,7 +393,7 @@ impl Server {
         senders.retain(is_revoked);
         let deleted = schedules.delete_by_senders(&senders).await?;
         if deleted > 0 {
-            log::warn!(schedules = deleted; "cancelled the schedules of revoked credentials");
+            log::warn!(schedules = deleted; "canceled the schedules of revoked credentials");
         }
         Ok(())
     }

@@ -93,7 +93,7 @@ pub(super) fn drain(call: Call<'_>) -> Result<Outcome> {
         let message = format!("deadline_ms must be at most {}", MAX_DRAIN_TIMEOUT.as_millis());
         return Err(ProtocolError::bad_argument(message));
     }
-    log::info!(by = call.caller.name.as_str(), within_ms = timeout.as_millis() as u64; "drain asked for");
+    log::info!(by = call.caller.name.as_str(), within_ms = timeout.as_millis() as u64; "drain requested");
     call.server.request_drain(timeout);
     reply_done(format!("draining within {} ms", timeout.as_millis()))
 }

@@ -36,7 +36,7 @@ pub(super) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Res
         Since::Time(at_ms) => MessageId::before(at_ms),
         Since::Start | Since::AfterSeq(0) => MessageId::default(),
         Since::AfterSeq(_) => {
-            let message = "after must be a message's id, a time or an age; each server counts its own seq";
+            let message = "after must be a message id, a time or an age, because seq differs between servers";
             return Err(ProtocolError::bad_argument(message));
         }
     };
@@ -74,7 +74,7 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
     caller.client()?;
     let Some(Value::Json(raw)) = command.value("messages") else { return Err(command.missing_argument("messages")) };
     let mut messages: Vec<Message> = serde_json::from_str(raw).map_err(|error| {
-        ProtocolError::bad_argument(format!("messages must be an array of messages as history has them: {error}"))
+        ProtocolError::bad_argument(format!("messages must be an array of messages in the format that history returns: {error}"))
     })?;
     // The export may come from an earlier version.
     for message in &mut messages {
@@ -108,24 +108,24 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
 /// Checks that an imported message is valid and that its time is not in the future.
 fn validate_imported(message: &Message, max_hlc: u64) -> Result<()> {
     let invalid = |field: &str, text: &str| {
-        Err(ProtocolError::bad_argument(format!("{field} of an imported message is wrong: {}", quote(text))))
+        Err(ProtocolError::bad_argument(format!("invalid {field} in an imported message: {}", quote(text))))
     };
     validate_channel_name(&message.channel)?;
     if message.channel.starts_with('$') || message.channel.starts_with('#') {
-        return invalid("the channel", &message.channel);
+        return invalid("channel", &message.channel);
     }
     validate_client_name(&message.from)?;
     message.reply.as_deref().map(validate_channel_name).transpose()?;
     let origin = &message.origin;
     if origin.is_empty() || origin.len() > MAX_ORIGIN_BYTES || !origin.bytes().all(|byte| byte.is_ascii_graphic()) {
-        return invalid("the origin", origin);
+        return invalid("origin", origin);
     }
     message.headers.as_json().map(Headers::parse).transpose()?;
     match store::timestamp_and_hlc(message) {
-        None => invalid("the time", &message.at),
+        None => invalid("time", &message.at),
         // A future id would sort after the ids of newly published messages.
-        Some((_, hlc)) if hlc >= max_hlc => invalid("the time, which is in the future,", &message.at),
-        Some(_) if message.seq > i64::MAX as u64 => invalid("the seq", &message.seq.to_string()),
+        Some((_, hlc)) if hlc >= max_hlc => invalid("time (in the future)", &message.at),
+        Some(_) if message.seq > i64::MAX as u64 => invalid("seq", &message.seq.to_string()),
         Some(_) => Ok(()),
     }
 }

@@ -224,24 +224,26 @@ impl Session {
             Some(0) => None,
             Some(s @ 1..=MAX_HEARTBEAT_S) => Some(Duration::from_secs(s)),
             Some(_) => {
-                let message = format!("heartbeat must be seconds from 1 to {MAX_HEARTBEAT_S}, or 0 for none");
+                let message = format!("heartbeat must be from 1 to {MAX_HEARTBEAT_S} seconds, or 0 to disable it");
                 return Err(ProtocolError::bad_argument(message));
             }
         };
         let is_first = !std::mem::replace(&mut self.received_hello, true);
         if let Some(targets) = (follows_redirects && is_first).then(|| cluster.redirect_targets(hub.clients.count())).flatten() {
             let (hub, alternatives) = (&hub.name, targets.join(" or "));
-            let message = format!("{hub} has more than its share of the clients; go on at {alternatives}");
+            let message = format!("{hub} has more than its share of the clients; reconnect to {alternatives}");
             return Ok(Action::Redirect(ProtocolError::new(Code::TooMany, message), targets));
         }
         let secret = match (command.text("token")?, command.text("password")?, &name) {
             (None, None, _) => None,
             (Some(token), None, _) => Some((None, token)),
             (None, Some(password), Some(name)) => Some((Some(name.as_str()), password)),
-            _ => return Err(ProtocolError::bad_argument("hello takes a token, or a name and a password")),
+            _ => return Err(ProtocolError::bad_argument("hello accepts either a token, or a name and a password")),
         };
         // Set before logging in, which may deliver offline messages immediately.
-        direct.into_iter().for_each(|direct| self.client.set_accepts_direct(direct));
+        if let Some(direct) = direct {
+            self.client.set_accepts_direct(direct);
+        }
         let pending_login = match secret {
             Some((name, secret)) => server.log_in(&self.client, name, &secret, turn)?,
             None => None,
@@ -412,11 +414,10 @@ impl Session {
         // Text clients get a reply to every publish, with or without an ID.
         let ack_all = self.encoding() == Encoding::Text && !self.quiet;
         let acks = |range: &Range<usize>| -> Vec<PublishAck> {
-            match ack_all {
-                true => (0..range.len()).map(|n| PublishAck { index: n, id: None }).collect(),
-                false => {
-                    ids_in(range).iter().map(|(n, id)| PublishAck { index: n - range.start, id: Some((*id).into()) }).collect()
-                }
+            if ack_all {
+                (0..range.len()).map(|n| PublishAck { index: n, id: None }).collect()
+            } else {
+                ids_in(range).iter().map(|(n, id)| PublishAck { index: n - range.start, id: Some((*id).into()) }).collect()
             }
         };
         let caller = &self.caller;
@@ -490,11 +491,15 @@ impl Session {
                     Ok(false) => return false,
                     Ok(true) => {
                         self.prefix.update(unit, &command);
-                        self.idempotency.iter_mut().for_each(|idempotency| idempotency.prefix.update_with_key(unit, &command));
+                        if let Some(idempotency) = &mut self.idempotency {
+                            idempotency.prefix.update_with_key(unit, &command);
+                        }
                     }
                     Err(error) => {
                         self.prefix.clear();
-                        self.idempotency.iter_mut().for_each(|idempotency| idempotency.prefix.clear());
+                        if let Some(idempotency) = &mut self.idempotency {
+                            idempotency.prefix.clear();
+                        }
                         if !self.flush_in_order(batch, server, turn) {
                             return false;
                         }
@@ -615,9 +620,9 @@ impl Protocol for Session {
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         let message = if !self.received_command {
-            format!("no command came within {} s", self.idle_timeout().as_secs())
+            format!("no command received within {} s", self.idle_timeout().as_secs())
         } else if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
-            format!("{MAX_MISSED_HEARTBEATS} heartbeats stayed unanswered")
+            format!("no response to {MAX_MISSED_HEARTBEATS} heartbeats")
         } else {
             // The client gets the full interval after each ping, even if the server was suspended.
             self.missed_heartbeats += 1;
@@ -631,7 +636,7 @@ impl Protocol for Session {
     /// Rejects a trailing incomplete unit, since the missing bytes could change its meaning.
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
         if !unread.trim_ascii().is_empty() {
-            let message = "the last line has no line feed, so it was not run";
+            let message = "the last line has no line feed, so it was not executed";
             self.reject(None, &ProtocolError::new(Code::BadCommand, message), &self.server, turn);
         }
     }

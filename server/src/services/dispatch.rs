@@ -121,7 +121,7 @@ impl Dispatcher {
                 // pool.
                 Some(builtin) if may_forward => self.submit_to_pool(builtin, pending, hub, turn),
                 _ => {
-                    let message = format!("all providers of {} are gone without an answer", request.service);
+                    let message = format!("all providers of {} disconnected without responding", request.service);
                     self.fail(pending, &ProtocolError::new(Code::NoResponders, message), hub, turn)
                 }
             };

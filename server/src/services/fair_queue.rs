@@ -126,7 +126,7 @@ mod tests {
         };
         assert_eq!(fill(1), MAX_WAITING as u64 / 2);
         assert_eq!(fill(2), MAX_WAITING as u64 / 4);
-        assert!((3..=8).all(|caller| fill(caller) > 0), "there is room for new callers");
+        assert!((3..=8).all(|caller| fill(caller) > 0), "new callers are still admitted");
     }
 
     proptest! {
@@ -137,7 +137,9 @@ mod tests {
         ) {
             let mut queue = FairQueue::default();
             let keys: Vec<EntryKey> = (0..).zip(&callers).map(|(id, caller)| (flow(*caller), id)).collect();
-            keys.iter().for_each(|key| queue.insert(*key, ()));
+            for key in &keys {
+            queue.insert(*key, ());
+            }
             let mut remaining = Vec::new();
             for ((flow, id), dropped) in keys.iter().zip(dropped) {
                 if dropped {

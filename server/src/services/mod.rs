@@ -132,11 +132,11 @@ impl Services {
     ) -> Result<(), ProtocolError> {
         let name = validate_name(name)?;
         if find_builtin(name).is_some_and(|builtin| !builtin.replaceable) {
-            let message = format!("{name} is a service of the hub; choose another name");
+            let message = format!("{name} is a built-in service; choose another name");
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
         if about.len() > MAX_SHORT_TEXT_BYTES {
-            let message = format!("a description may have at most {MAX_SHORT_TEXT_BYTES} bytes");
+            let message = format!("description too long: the limit is {MAX_SHORT_TEXT_BYTES} bytes");
             return Err(ProtocolError::new(Code::TooLarge, message));
         }
         let name: Arc<str> = name.into();
@@ -265,7 +265,7 @@ impl Services {
             return Err(memory::exhausted_error());
         }
         if pending_bytes > hub.limits.max_queue as u64 {
-            let message = "too many of your requests are pending; wait for some of the replies";
+            let message = "too many pending requests; wait for some replies";
             return Err(ProtocolError::new(Code::TooMany, message));
         }
         let (lease, tenant) = (caller.lease_memory(charged_bytes as usize)?, caller.tenant());
@@ -276,9 +276,9 @@ impl Services {
         }
         let Some((service, _)) = dispatch.services.get_key_value(name) else {
             let (code, message) = if dispatch.departed.iter().any(|departed| **departed == *name) {
-                (Code::NoResponders, format!("all providers of {name} are gone"))
+                (Code::NoResponders, format!("all providers of {name} have disconnected"))
             } else {
-                (Code::NoSuchService, format!("there is no service {name}; the command services lists all"))
+                (Code::NoSuchService, format!("no such service: {name}; list them with the services command"))
             };
             return Err(ProtocolError::new(code, message));
         };
@@ -384,7 +384,7 @@ impl Services {
         let id = u64::from_str_radix(request_id, 16).ok();
         let mut dispatch = self.dispatch.lock();
         let Some(pending) = id.and_then(|id| dispatch.pending.take(id, provider.key)) else {
-            let message = "you have no such request; it may have timed out or been given to another provider";
+            let message = "unknown request ID; the request may have timed out or been reassigned";
             return Err(ProtocolError::bad_argument(message));
         };
         if let Err(error) = dispatch.reauthorize(provider, Permission::Read, &pending, turn) {
@@ -440,7 +440,7 @@ impl Services {
                             format!("{service} did not start within {ms} ms, because the server is busy");
                         ProtocolError::new(Code::TooMany, message)
                     } else {
-                        ProtocolError::new(Code::Timeout, format!("{service} did not answer within {ms} ms"))
+                        ProtocolError::new(Code::Timeout, format!("{service} did not respond within {ms} ms"))
                     };
                     reply(pending, Err(&error), hub, turn);
                 }
@@ -475,7 +475,9 @@ impl Services {
                 gather.missing.extend(name.map(|(_, name)| name.to_string()));
                 let completed = dispatch.pending.mark_responded(id, key);
                 drop(dispatch);
-                completed.into_iter().for_each(|pending| reply(pending, Ok(Payload::Json("null")), hub, turn));
+                if let Some(pending) = completed {
+                reply(pending, Ok(Payload::Json("null")), hub, turn);
+                }
             } else if let Some(pending) = dispatch.pending.take(id, key) {
                 dispatch.redeliver(pending, hub, turn);
             }
@@ -557,7 +559,7 @@ fn validate_name(name: &str) -> Result<&str, ProtocolError> {
         ProtocolError::new(error.code, format!("{}; service names follow the same rules", error.message))
     })?;
     if is_system_channel(name) {
-        return Err(ProtocolError::new(Code::NotAllowed, "names that start with $ belong to the hub"));
+        return Err(ProtocolError::new(Code::NotAllowed, "names starting with $ are reserved for the hub"));
     }
     Ok(name)
 }

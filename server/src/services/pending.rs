@@ -317,9 +317,9 @@ impl PendingReplies {
             }
         }
         self.by_caller.remove(&(pending.reply_to.key(), id));
-        pending.kind.responders().for_each(|key| {
-            self.by_responder.remove(&(key, id));
-        });
+        for key in pending.kind.responders() {
+        self.by_responder.remove(&(key, id));
+        }
         self.by_deadline.remove(&(pending.deadline, id));
         Some(pending)
     }

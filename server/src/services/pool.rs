@@ -119,12 +119,12 @@ impl WorkerPool {
     ) -> Result<Ticket, ProtocolError> {
         let mut queue = self.shared.queue.lock();
         if !queue.waiting.has_capacity_for(flow) {
-            let message = "the queue for this service is full; ask again in a moment";
+            let message = "the queue for this service is full; try again later";
             return Err(ProtocolError::new(Code::TooMany, message));
         }
         let needs_thread = queue.threads < queue.max_threads && queue.waiting.len() >= queue.idle;
         if needs_thread && !self.start_thread(&mut queue) && queue.threads == 0 {
-            return Err(ProtocolError::new(Code::Internal, "no thread could be started for the work"));
+            return Err(ProtocolError::new(Code::Internal, "cannot start a worker thread"));
         }
         let (key, cancelled) = ((flow, request), Arc::<CancellationFlag>::default());
         queue.waiting.insert(key, Job { work: Box::new(work), cancelled: cancelled.clone() });
@@ -149,7 +149,7 @@ impl WorkerPool {
         let started = std::thread::Builder::new().name("worker".to_owned()).spawn(move || shared.run_worker());
         match started {
             Ok(_) => queue.threads += 1,
-            Err(ref error) => log::warn!(error:%; "cannot start a thread for heavy work"),
+            Err(ref error) => log::warn!(error:%; "cannot start a worker thread"),
         }
         started.is_ok()
     }
@@ -218,10 +218,10 @@ mod tests {
         let first = pool.submit(flow(1), 1, move |_| {
             receiver.recv().map(|()| "first".to_owned()).map_err(|e| ProtocolError::bad_argument(e.to_string()))
         });
-        let second = pool.submit(flow(1), 2, |_| panic!("it must not start"));
+        let second = pool.submit(flow(1), 2, |_| panic!("a canceled job must not start"));
         drop(second);
         let third = pool.submit(flow(2), 3, |_| Ok("third".to_owned()));
-        sender.send(()).expect("the first job waits for it");
+        sender.send(()).expect("the first job is still waiting");
         let outcomes = [(); 2].map(|()| futures::executor::block_on(pool.next_outcome()).expect("an outcome"));
         let responses = outcomes.map(|outcome| (outcome.request, outcome.response.unwrap_or_default()));
         assert_eq!(responses, [(1, "first".to_owned()), (3, "third".to_owned())]);

@@ -199,7 +199,7 @@ pub const DATABASE_SOURCE: &str = "the database";
 
 /// Returns the error for a database read that failed or exceeded [`DATABASE_TIMEOUT`].
 pub fn database_read_error() -> ProtocolError {
-    ProtocolError::new(Code::Storage, "the database cannot be read right now; try again later")
+    ProtocolError::new(Code::Storage, "cannot read from the database; try again later")
 }
 
 /// A source of stored messages that are no longer in memory.
@@ -346,7 +346,7 @@ impl Services {
             turn.write_to_peer(&remote, |out| server.push_reply(id, Err(error), out));
         };
         let Ok(from) = ClientName::parse(from) else {
-            return reject(&ProtocolError::new(Code::BadName, "the caller has no valid name"), turn);
+            return reject(&ProtocolError::new(Code::BadName, "invalid caller name"), turn);
         };
         if hub.is_draining() {
             return reject(&ProtocolError::new(Code::NoResponders, hub.draining_error().message), turn);

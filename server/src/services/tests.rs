@@ -11,7 +11,7 @@ pub(super) const BUILTINS: &[Builtin] = &[
         name: "test.broken",
         about: "fails",
         cost: |_| Cost::Long,
-        handler: |_| panic!("as it should"),
+        handler: |_| panic!("intentional panic"),
         replaceable: false,
     },
     Builtin {
@@ -146,16 +146,16 @@ fn hanging_database_fails_at_its_own_timeout() {
 fn light_requests_run_inline_and_heavy_in_pool() {
     let fixture = Fixture::new();
     let client = fixture.client();
-    fixture.request(&client, "factor", "75").expect("it is taken");
+    fixture.request(&client, "factor", "75").expect("request is accepted");
     assert_eq!(received_lines(&client), ["ok factor: [3,5,5]"]);
-    fixture.request(&client, "fibonacci", "121212").expect("it is taken");
+    fixture.request(&client, "fibonacci", "121212").expect("request is accepted");
     assert_eq!((received_lines(&client), fixture.pending_requests()), (vec![], 1));
     assert!(client.pending_bytes.load(Ordering::Relaxed) > 0);
     fixture.complete_pool_job();
     assert_eq!(received_lines(&client)[0].len(), "ok fibonacci: ".len() + 25_332);
     assert_eq!((fixture.pending_requests(), client.pending_bytes.load(Ordering::Relaxed)), (0, 0));
     assert_eq!((fixture.service_info("fibonacci").requests, fixture.service_info("fibonacci").errors), (1, 0));
-    let error = fixture.request(&client, "factor", "many").expect_err("it is no number");
+    let error = fixture.request(&client, "factor", "many").expect_err("payload is not a number");
     assert_eq!(error.code, Code::BadArgument);
     assert_eq!(fixture.service_info("factor").errors, 1);
 }
@@ -165,7 +165,7 @@ fn panic_returns_error_and_worker_survives() {
     let fixture = Fixture::new();
     let client = fixture.client();
     for _ in 0..3 {
-        fixture.request(&client, "test.broken", "x").expect("it is taken");
+        fixture.request(&client, "test.broken", "x").expect("request is accepted");
         fixture.complete_pool_job();
         let lines = received_lines(&client);
         assert!(lines.len() == 1 && lines[0].starts_with("error internal"), "{lines:?}");
@@ -176,21 +176,21 @@ fn panic_returns_error_and_worker_survives() {
 fn timeout_cancels_work_and_frees_worker() {
     let fixture = Fixture::new();
     let (client, other) = (fixture.client(), fixture.client());
-    fixture.request(&client, "test.endless", "x").expect("it is taken");
+    fixture.request(&client, "test.endless", "x").expect("request is accepted");
     while fixture.services.pool.waiting() > 0 {
         std::thread::yield_now();
     }
-    fixture.request(&other, "fibonacci", "5000").expect("it is taken");
+    fixture.request(&other, "fibonacci", "5000").expect("request is accepted");
     fixture.expire(Duration::from_secs(4));
     assert_eq!(received_lines(&client), [""; 0]);
-    fixture.request(&client, "test.endless", "not begun").expect("it is taken");
+    fixture.request(&client, "test.endless", "not begun").expect("request is accepted");
     fixture.expire(Duration::from_secs(6));
     let lines = received_lines(&client);
     assert!(lines.len() == 2 && lines[0].starts_with("error timeout: test.endless"), "{lines:?}");
     assert!(lines[1].starts_with("error too-many: test.endless did not start"), "{lines:?}");
     // The other client's request timed out too, so it retries.
     assert_eq!((received_lines(&other).len(), fixture.pending_requests()), (1, 0));
-    fixture.request(&other, "fibonacci", "5000").expect("it is taken");
+    fixture.request(&other, "fibonacci", "5000").expect("request is accepted");
     fixture.complete_pool_job();
     assert!(received_lines(&other)[0].starts_with("ok fibonacci: "));
 }
@@ -200,10 +200,10 @@ fn caller_disconnect_cancels_work() {
     let fixture = Fixture::new();
     let (client, other) = (fixture.client(), fixture.client());
     for _ in 0..10 {
-        fixture.request(&client, "test.endless", "x").expect("it is taken");
+        fixture.request(&client, "test.endless", "x").expect("request is accepted");
     }
     fixture.close(&client);
-    fixture.request(&other, "fibonacci", "5000").expect("it is taken");
+    fixture.request(&other, "fibonacci", "5000").expect("request is accepted");
     fixture.complete_pool_job();
     assert!(received_lines(&other)[0].starts_with("ok fibonacci: "));
     assert_eq!(fixture.pending_requests(), 0);
@@ -215,12 +215,12 @@ fn full_pool_rejects_only_greedy_caller() {
     let (greedy, modest) = (fixture.client(), fixture.client());
     let rejected = (0..20_000)
         .filter(|_| {
-            fixture.request(&greedy, "test.endless", "x").expect("it is taken");
+            fixture.request(&greedy, "test.endless", "x").expect("request is accepted");
             received_lines(&greedy).iter().any(|line| line.starts_with("error too-many"))
         })
         .count();
-    assert!(rejected > 10_000, "{rejected} are refused");
-    fixture.request(&modest, "fibonacci", "5000").expect("it is taken");
+    assert!(rejected > 10_000, "only {rejected} requests were rejected");
+    fixture.request(&modest, "fibonacci", "5000").expect("request is accepted");
     assert_eq!(received_lines(&modest), [""; 0]);
     fixture.close(&greedy);
     fixture.complete_pool_job();
@@ -231,10 +231,10 @@ fn full_pool_rejects_only_greedy_caller() {
 fn idempotent_request_outlives_caller_for_retry_window() {
     let fixture = Fixture::new();
     let worker = fixture.client();
-    fixture.services.offer(&worker, "slow", "", None).expect("it is free");
+    fixture.services.offer(&worker, "slow", "", None).expect("name is available");
     let send = |text: &str, key: &str| {
         let client = fixture.client();
-        fixture.request_with_key(&client, "slow", text, Some(key)).expect("it is taken");
+        fixture.request_with_key(&client, "slow", text, Some(key)).expect("request is accepted");
         client
     };
     fixture.close(&send("a", "k1"));
@@ -262,18 +262,18 @@ fn idempotent_request_outlives_caller_for_retry_window() {
 fn builtin_serves_until_client_offers_service() {
     let fixture = Fixture::new();
     let (client, worker) = (fixture.client(), fixture.client());
-    let send = |text: &str| fixture.request(&client, "test.stand-in", text).expect("it is taken");
+    let send = |text: &str| fixture.request(&client, "test.stand-in", text).expect("request is accepted");
     send("a");
-    assert_eq!(received_lines(&client), ["ok test.stand-in: own a"], "at once");
+    assert_eq!(received_lines(&client), ["ok test.stand-in: own a"], "served inline");
     send("heavy");
     fixture.complete_pool_job();
-    assert_eq!(received_lines(&client), ["ok test.stand-in: own heavy"], "by the pool");
+    assert_eq!(received_lines(&client), ["ok test.stand-in: own heavy"], "served by the pool");
     assert_eq!(
         (fixture.service_info("test.stand-in").providers, fixture.service_info("test.stand-in").about.as_str()),
         (1, "the hub's own")
     );
 
-    fixture.services.offer(&worker, "test.stand-in", "better", None).expect("it may be replaced");
+    fixture.services.offer(&worker, "test.stand-in", "better", None).expect("service is replaceable");
     assert_eq!(
         (fixture.service_info("test.stand-in").providers, fixture.service_info("test.stand-in").about.as_str()),
         (1, "better")
@@ -285,7 +285,7 @@ fn builtin_serves_until_client_offers_service() {
     let id = event[0].split(' ').nth(1).expect("an id");
     let mut turn = TurnContext::new(fixture.now);
     let response = Ok(Payload::Text("from the worker"));
-    fixture.services.respond(&worker, id, response, &fixture.hub, &mut turn).expect("it has the request");
+    fixture.services.respond(&worker, id, response, &fixture.hub, &mut turn).expect("request is assigned to the worker");
     assert_eq!(received_lines(&client), ["ok test.stand-in: from the worker"]);
 
     // No request is lost when the worker disconnects.
@@ -300,6 +300,6 @@ fn builtin_serves_until_client_offers_service() {
         (5, "the hub's own")
     );
 
-    let error = fixture.services.offer(&client, "factor", "", None).expect_err("only the hub may offer it");
+    let error = fixture.services.offer(&client, "factor", "", None).expect_err("service is not replaceable");
     assert_eq!(error.code, Code::NotAllowed);
 }

@@ -59,9 +59,12 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
         }
         StoreConfig::Postgres(address) => {
             let was_postgres = matches!(location, Some(Location::Postgres(_)));
-            let open = || match was_postgres {
-                true => Postgres::open_existing((**address).clone(), name),
-                false => Postgres::open((**address).clone(), name),
+            let open = || {
+                if was_postgres {
+                    Postgres::open_existing((**address).clone(), name)
+                } else {
+                    Postgres::open((**address).clone(), name)
+                }
             };
             let add_hint = |error| with_recovery_hint(error, data_dir, Some(address));
             let mut database = retry(open).map_err(add_hint)?;
@@ -73,15 +76,14 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
                         file.display()
                     );
                 }
-                log::warn!("the messages and accounts in hubbub.db are not used with --store: hubbubd migrate moves them");
+                log::warn!("ignoring the messages and accounts in hubbub.db because of --store; move them with `hubbubd migrate`");
             }
             prepare(Box::new(database), data_dir, Some(address), address.to_string())?
         }
         StoreConfig::Memory | StoreConfig::MemoryCluster => {
             if let Some((file, true)) = unused_file(config, data_dir, location)? {
                 bail!(
-                    "the hub in {} has accounts or rules, which --store memory would ignore: start without that option, or \
-                     with another --data-dir",
+                    "the hub in {} has accounts or rules, which --store memory would ignore; remove that option or choose a different --data-dir",
                     file.display()
                 );
             }
@@ -109,8 +111,7 @@ pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -
         if !may_link {
             log::warn!(
                 server = peer.ready.name.as_str();
-                "a server of this cluster will not be linked, because the two share no database: give both the same \
-                 --store, and with --store memory the same --cluster-secret-file"
+                "not linking with a server in this cluster because it does not share this database; give both the same --store and, with --store memory, the same --cluster-secret-file"
             );
         }
     }
@@ -123,8 +124,7 @@ fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Lo
     let location = marker.location().with_context(|| format!("cannot read {}", marker.path().display()))?;
     if let (Some(Location::Postgres(address)), None) = (&location, config.store.postgres()) {
         bail!(
-            "the data of this server is in {address}: start it with --store, or copy the data back with `hubbubd migrate \
-             --from`, naming the data directories of all servers. To start without that data and its accounts, delete {}",
+            "this server's data is in {address}: start it with --store, or copy the data back with `hubbubd migrate --from`, listing the data directories of all servers. To start without that data and its accounts, delete {}",
             marker.path().display()
         );
     }
@@ -163,7 +163,7 @@ fn import_attachments(database: &mut dyn Database, directory: &Path) {
         Ok(files) => {
             log::info!(files = files, from:% = directory.join("files").display(); "imported attachments");
         }
-        Err(error) => log::error!("{error:#}; the remaining attachments are imported at the next start"),
+        Err(error) => log::error!("{error:#}; the remaining attachments will be imported at the next start"),
     }
 }
 
@@ -248,7 +248,7 @@ fn retry<T>(open: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
         match open() {
             Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::InUse) && Instant::now() < deadline => {
                 if !std::mem::replace(&mut has_warned, true) {
-                    log::warn!("{error}; trying again for {} seconds", OPEN_TIMEOUT.as_secs());
+                    log::warn!("{error}; retrying for {} seconds", OPEN_TIMEOUT.as_secs());
                 }
                 std::thread::sleep(OPEN_TIMEOUT / 120);
             }

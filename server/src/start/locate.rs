@@ -34,8 +34,7 @@ pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow:
     let (directory, must_exist) = match (&config.database_dir, marker.location()?, in_use) {
         (Some(directory), ..) if resolve(directory)? != *directory => (resolve(directory)?, true),
         (Some(directory), Some(Location::Shared(earlier)), _) if !has_own_database(directory)? => bail!(
-            "the data of this server is in {}, and its cluster has no database in {}. Check --cluster, or delete {} to \
-             start without that data and its accounts",
+            "this server's data is in {}, but its cluster has no database in {}. Check --cluster, or delete {} to start without that data and its accounts",
             earlier.display(),
             directory.display(),
             marker.path().display()
@@ -52,7 +51,7 @@ pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow:
         (None, None, Some((server, directory))) if !has_own_database(data_dir)? => {
             log::info!(
                 server = server.as_str(), database:% = directory.join(SQLITE_FILE).display();
-                "this data directory is empty: using the database of the running cluster from now on"
+                "data directory is empty; linking it to the running cluster's database"
             );
             marker.set_location(&Location::Shared(directory.to_owned()))?;
             (directory.to_owned(), true)
@@ -69,9 +68,7 @@ pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow:
 
     match in_use {
         Some((server, other)) if other != directory => bail!(
-            "the running server {server} of the cluster {} uses the database in {other}, and this one would use that in \
-             {own}. To merge them, stop all servers and run `hubbubd migrate --data-dir {other} {own}`. To run a \
-             separate hub, choose another --cluster",
+            "the running server {server} in cluster {} uses the database in {other}, but this server would use the one in {own}. To merge them, stop all servers and run `hubbubd migrate --data-dir {other} {own}`. To run a separate hub, choose another --cluster",
             config.cluster.name,
             other = other.display(),
             own = directory.display(),

@@ -76,7 +76,7 @@ pub fn load(sql: &mut dyn Sql) -> Result<(AclCache, bool), Error> {
     let state = sql.query_opt("SELECT had_acl, had_account FROM acl_state", &[])?;
     let flag = |index| state.as_ref().map_or(Ok(false), |row| row.get(index));
     if flag(1)? && rows.names.is_empty() {
-        return Err(Error::new(ErrorKind::Corrupt, "the database has lost its accounts"));
+        return Err(Error::new(ErrorKind::Corrupt, "the database had accounts, but they are missing"));
     }
     Ok((AclCache::new(version(sql)?, rows), flag(0)?))
 }
@@ -174,7 +174,7 @@ pub fn token_uses(sql: &mut dyn Sql, account: Option<&str>) -> Result<HashMap<St
 /// Returns the error for a row that cannot be decoded.
 pub fn corrupt_row_error(table: &str, key: &str) -> Error {
     let message = format!(
-        "the row {key:?} of the table {table} is damaged, or from a newer version: correct or delete it with SQL"
+        "row {key:?} in table {table} is damaged or from a newer version; correct or delete it with SQL"
     );
     Error::new(ErrorKind::Corrupt, message)
 }

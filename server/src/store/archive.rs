@@ -170,7 +170,9 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             let names: Option<Vec<&str>> =
                 patterns.iter().map(|pattern| (!pattern.has_wildcards()).then_some(pattern.as_str())).collect();
             let is_selected = |channel: &str| patterns.iter().any(|pattern| pattern.matches(channel));
-            let (after, position, names) = (Some(*hlc), *position, names.as_deref());
+            let after = Some(*hlc);
+            let position = *position;
+            let names = names.as_deref();
             let query = Query { after, position, names, accept: &is_selected, max_messages: PAGE_SIZE, max_bytes: PAGE_BYTES };
             let page = history::read(reader, &query)?;
             let messages: Vec<_> = page.iter().filter_map(message).collect();

@@ -11,21 +11,21 @@ pub fn describe(replication: Replication) -> Option<StoreInfo> {
         Replication::LocalFile => return None,
         Replication::Sync => (
             "two-machines",
-            "has a synchronous replica: a kept message that is answered ok is on two machines",
+            "has a synchronous replica: acknowledged durable messages are stored on two machines",
         ),
         Replication::Async => (
             "two-machines-soon",
-            "has an asynchronous replica: the last moments before a failover can be lost",
+            "has an asynchronous replica: the most recent commits can be lost in a failover",
         ),
         Replication::Standalone => {
-            ("one-machine", "has no replica: a kept message that is answered ok is on one machine")
+            ("one-machine", "has no replica: acknowledged durable messages are stored on one machine")
         }
         Replication::ReplicaDown => (
             "no-replica",
-            "waits for its replica: kept channels refuse messages for now, recent ones carry on",
+            "is waiting for its replica: durable channels reject messages, other channels still work",
         ),
         Replication::Unavailable => {
-            ("unavailable", "is not available: kept channels refuse messages for now, recent ones carry on")
+            ("unavailable", "is unavailable: durable channels reject messages, other channels still work")
         }
     };
     let writable = !matches!(replication, Replication::ReplicaDown | Replication::Unavailable);
@@ -37,12 +37,11 @@ pub fn describe(replication: Replication) -> Option<StoreInfo> {
 pub fn client_error(error: &Error) -> ProtocolError {
     let message = match error.kind {
         ErrorKind::InDoubt => {
-            "the database has not confirmed this, so it may be stored or not; try again later, with the same key \
-             if it must not be there twice"
+            "the database did not confirm the write, so it may or may not be stored; retry later with the same idempotency key to avoid a duplicate"
         }
-        ErrorKind::Full => "the disk of the database is full, so this was not stored; try again later",
-        ErrorKind::Io => "the disk of the database has failed, so this was not stored; try again later",
-        _ => "the database accepts no writes right now, so this was not stored; try again later",
+        ErrorKind::Full => "not stored: the database disk is full; try again later",
+        ErrorKind::Io => "not stored: the database disk has failed; try again later",
+        _ => "not stored: the database is not accepting writes; try again later",
     };
     ProtocolError::new(Code::Storage, message)
 }

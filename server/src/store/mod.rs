@@ -120,7 +120,7 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
     let now = hub.channels.history.next_id(hubbub_hub::Now::read().unix_ms, 1);
     hub.channels.tail.start(database.origin(), position, now.hlc);
     if skipped > 0 {
-        log::warn!(channels = skipped; "there is no room for all channels of the database");
+        log::warn!(channels = skipped; "cannot restore all stored channels: capacity exceeded");
     }
     Ok(())
 }
@@ -174,7 +174,8 @@ impl Store {
         marker: Option<Marker>,
         hub: &Arc<Hub>,
     ) -> Result<Store, Error> {
-        let (shared, is_in_memory) = (Arc::new(Shared::default()), marker.is_none());
+        let shared = Arc::new(Shared::default());
+        let is_in_memory = marker.is_none();
         let (callbacks, callback_receiver) = async_channel::unbounded();
         let (read_signal, pending_reads) = async_channel::unbounded();
         let (mut reader, server) = (database.reader()?, database.server());
@@ -203,7 +204,7 @@ impl Store {
             thread::Builder::new()
                 .name(name.to_owned())
                 .spawn(work)
-                .expect("the system has room for a thread")
+                .expect("failed to spawn a database thread")
         };
         let threads = vec![thread("store", Box::new(|| writer.run())), thread("read", Box::new(read))];
         Ok(Store {
@@ -311,7 +312,7 @@ impl Store {
         self.shared.queue.lock().is_closing = true;
         self.shared.wakeup.notify_one();
         self.read_signal.close();
-        let panicked = || Error::new(ErrorKind::Other, "a thread of the database has panicked");
+        let panicked = || Error::new(ErrorKind::Other, "a database thread panicked");
         let join = |thread: JoinHandle<_>| thread.join().unwrap_or_else(|_| Err(panicked()));
         let results: Vec<_> = self.threads.lock().drain(..).map(join).collect();
         // Ignore errors for an in-memory database, which is lost on exit anyway.
@@ -419,7 +420,7 @@ impl WriterThread {
         let durability = if is_relaxed { Durability::Relaxed } else { Durability::Sync };
         let written = if !is_relaxed && *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
             // The commit would block indefinitely while holding its channel locks.
-            Err(Error { kind: ErrorKind::Unavailable, message: "the replica is away".to_owned() })
+            Err(Error { kind: ErrorKind::Unavailable, message: "the replica is unavailable".to_owned() })
         } else {
             self.history_writer.transact(durability, &channel_writes, |transaction| {
                 ops.iter_mut().try_for_each(|op| op.write(transaction, &hub))?;
@@ -450,7 +451,9 @@ impl WriterThread {
         }
         let result = written.map_err(|error| health::client_error(&error));
         if let Err(error) = &result {
-            ops.iter().filter_map(|op| op.fence()).for_each(|fence| fence.fail(error));
+            for fence in ops.iter().filter_map(|op| op.fence()) {
+            fence.fail(error);
+            }
         }
         self.finish(ops, |_| result.clone());
     }

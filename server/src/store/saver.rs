@@ -190,7 +190,7 @@ impl HistoryWriter {
             self.flush_until(Instant::now() + Duration::from_secs(60))?;
         }
         if let Err(error) = self.database.finish() {
-            log::warn!("{error}; what is in hubbub.db-wal belongs to the database");
+            log::warn!("{error}; do not delete hubbub.db-wal, which is part of the database");
         }
         Ok(())
     }
@@ -313,9 +313,9 @@ impl HistoryWriter {
         }
         match &problem {
             Some(problem) => log::error!(
-                "{problem}; messages of kept channels are refused, others are only in memory until it works again"
+                "{problem}; until the database recovers, durable channels reject messages and other messages are held only in memory"
             ),
-            None => log::info!("the database works again"),
+            None => log::info!("the database has recovered"),
         }
         let announce: Callback = Box::new(move |hub, turn| {
             let problem = problem.as_deref();

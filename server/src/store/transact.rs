@@ -150,6 +150,6 @@ impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> WriteOp
 
     fn finish(self: Box<Self>, result: Result<(), ProtocolError>, _: &Hub, _: &mut TurnContext) {
         let TransactionOp { output, sender, .. } = *self;
-        let _ = sender.send(result.map(|()| output.expect("committed work has run")));
+        let _ = sender.send(result.map(|()| output.expect("a committed operation has an output")));
     }
 }

@@ -46,9 +46,10 @@ impl<'a> HeadersBuilder<'a> {
         }
         let occurrences = self.names.iter().filter(|existing| **existing == name).count();
         self.names.push(name);
-        match occurrences > 0 || name == BASE64.0 || original_header_name(name) != Some(name) {
-            true => self.set(&format!("{name}#{}", occurrences + 1), value),
-            false => self.set(name, value),
+        if occurrences > 0 || name == BASE64.0 || original_header_name(name) != Some(name) {
+            self.set(&format!("{name}#{}", occurrences + 1), value);
+        } else {
+            self.set(name, value);
         }
         Ok(())
     }
@@ -82,7 +83,7 @@ mod tests {
         ) {
             let mut headers = HeadersBuilder::default();
             headers.set("mqtt-qos", "1");
-            expected.iter().for_each(|(name, value)| headers.add(name, value).expect("they are few"));
+            expected.iter().for_each(|(name, value)| headers.add(name, value).expect("within the header limit"));
             let (message, mut unpacked) = (Message::from_bytes(&payload, headers.headers, None), Vec::new());
             let item = message.item();
             prop_assert!(item.headers.is_some_and(|json| Headers::parse(json).is_ok()));

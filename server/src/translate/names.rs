@@ -198,13 +198,13 @@ mod tests {
     proptest! {
         #[test]
         fn topic_round_trips(topic in "([a/.%$*> ü😀\u{308}\u{200b}]|%2F|%2E|%2f|25|%00|%C2|%85|\\$sys){1,12}") {
-            prop_assert_eq!(&name_of(&TOPICS, &TOPICS.valid_channel(&topic).expect("a channel")), &topic);
+            prop_assert_eq!(&name_of(&TOPICS, &TOPICS.valid_channel(&topic).expect("valid channel")), &topic);
         }
 
         #[test]
         fn subject_round_trips(tokens in prop::collection::vec("([a/+#%$*>ü]|%2F|%2E|%20|25){1,4}", 1..4)) {
             let subject = tokens.join(".");
-            prop_assert_eq!(&name_of(&SUBJECTS, &SUBJECTS.valid_channel(&subject).expect("a channel")), &subject);
+            prop_assert_eq!(&name_of(&SUBJECTS, &SUBJECTS.valid_channel(&subject).expect("valid channel")), &subject);
         }
 
         #[test]

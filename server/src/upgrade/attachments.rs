@@ -93,7 +93,7 @@ fn import(database: &mut dyn Database, file: &LegacyFile, content: &[u8]) -> any
     }
     let created_ms = metadata.created_ms - file.age.as_millis() as i64;
     let is_complete = transact(database, |sql| attachment::complete_import(sql, id, created_ms))?;
-    anyhow::ensure!(is_complete, "another process has deleted the incomplete copy");
+    anyhow::ensure!(is_complete, "another process deleted the incomplete copy");
     Ok(())
 }
 

@@ -69,8 +69,7 @@ pub fn adopt_default_directories(db_dir: &Path, data_dir: &Path) -> anyhow::Resu
         _ => {
             let sources: Vec<_> = sources.iter().map(|source| source.display().to_string()).collect();
             bail!(
-                "the servers of a machine now share one database, but earlier files are left. Stop all servers, and merge them \
-                 with `hubbubd migrate --data-dir {} {}`. Move away those that belong to another cluster first",
+                "servers on one machine now share a database, but files from an earlier version remain. Stop all servers, move aside any files that belong to another cluster, and merge the rest with `hubbubd migrate --data-dir {} {}`",
                 db_dir.display(),
                 sources.join(" ")
             )
@@ -93,9 +92,7 @@ pub fn check_default_file(base: &Path, db_dir: &Path, data_dir: &Path) -> anyhow
         return Ok(());
     }
     bail!(
-        "{file} was written by an earlier version, and may have the data and accounts of this cluster. If so, stop all \
-         servers, and move {file}* and {marker} to {db_dir}. If it belongs to the default cluster, append the line `{flag}` to \
-         {marker}",
+        "{file} was written by an earlier version and may contain this cluster's data and accounts. If so, stop all servers and move {file}* and {marker} to {db_dir}. If it belongs to the default cluster, append the line `{flag}` to {marker}",
         file = base.join(SQLITE_FILE).display(),
         marker = marker.path().display(),
         db_dir = db_dir.display(),

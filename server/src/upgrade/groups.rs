@@ -48,7 +48,7 @@ fn import_jobs(sql: &mut dyn Transaction, legacy: i64, group: QueueId) -> Result
         for row in &rows {
             match convert(row.get(2)?, row.get(1)?) {
                 Some(job) => jobs.push(job),
-                None => log::warn!("skipping a job of an earlier version, because its row is damaged"),
+                None => log::warn!("skipping a corrupt job from an earlier version"),
             }
         }
         GroupJob::enqueue(sql, &[group], &jobs)?;

@@ -105,7 +105,7 @@ fn cpu_time() -> Duration {
 }
 
 fn main() {
-    println!("{:<44} {:>10} {:>10} {:>12} {:>13}", "", "median", "slowest", "messages", "CPU of one");
+    println!("{:<44} {:>10} {:>10} {:>12} {:>13}", "", "median", "slowest", "messages", "CPU/message");
     for (durability, batch, rounds) in [
         (Durability::Relaxed, 1, 2000),
         (Durability::Relaxed, 100, 1000),
@@ -136,7 +136,9 @@ fn main() {
     let prepare = || {
         let mut publisher = Publisher::new(1_000_000);
         let mut transaction = publisher.database.begin(Durability::Relaxed, &[]).unwrap();
-        publisher.names.iter().for_each(|name| transaction.update_counters(name, 1, 1, NOW_MS).unwrap());
+        for name in &publisher.names {
+        transaction.update_counters(name, 1, 1, NOW_MS).unwrap();
+        }
         transaction.commit().unwrap();
         (publisher.database.reader().unwrap(), publisher)
     };
@@ -148,7 +150,9 @@ fn main() {
 
     let prepare = || {
         let mut publisher = Publisher::new(1000);
-        (0..300).for_each(|_| publisher.append(Durability::Relaxed, 1000));
+        for _ in 0..300 {
+        publisher.append(Durability::Relaxed, 1000);
+        }
         (publisher.database.reader().unwrap(), publisher)
     };
     let middle = ((NOW_MS as u64) << 13) + 150_000 * 7;

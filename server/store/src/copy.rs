@@ -42,9 +42,10 @@ pub fn copy(
     let (mut channel_reader, mut reader) = (source.reader()?, source.reader()?);
     commit(target, Durability::Sync, |sql| prepare_target(sql, source.origin()))?;
 
-    let total = "SELECT CAST(coalesce(sum(messages), 0) AS BIGINT) FROM channel WHERE name IS NOT NULL";
-    let (total, mut stats, mut result) =
-        (reader.query_one(total, &[])?.get::<u64>(0)?, CopyStats::default(), Ok(()));
+    let select = "SELECT CAST(coalesce(sum(messages), 0) AS BIGINT) FROM channel WHERE name IS NOT NULL";
+    let total = reader.query_one(select, &[])?.get::<u64>(0)?;
+    let mut stats = CopyStats::default();
+    let mut result = Ok(());
     channel_reader.channels(&mut |channel| {
         if result.is_ok() {
             stats.channels += 1;
@@ -59,7 +60,9 @@ pub fn copy(
     let schema = Sqlite::in_memory(usize::MAX >> 32)?;
     for table in tables() {
         let rows = TableCopier::describe(&mut *schema.reader()?, table)?.copy(&mut *reader, target)?;
-        stats.tables.extend((rows > 0).then_some((table, rows)));
+        if rows > 0 {
+        stats.tables.push((table, rows));
+        }
     }
     commit(target, Durability::Sync, |sql| {
         sql.advance_sequences()?;
@@ -74,7 +77,7 @@ pub fn check_complete(sql: &mut dyn Sql) -> Result<(), Error> {
     if sql.query_opt("SELECT 1 FROM hub WHERE copying_from IS NOT NULL", &[])?.is_some() {
         return Err(Error::new(
             ErrorKind::Other,
-            "`hubbubd migrate` has not finished copying to it: run that again",
+            "`hubbubd migrate` has not finished copying to this database; run it again",
         ));
     }
     Ok(())
@@ -90,8 +93,7 @@ fn prepare_target(sql: &mut dyn Transaction, origin: &str) -> Result<(), Error> 
     let has_other_data = "SELECT 1 FROM hub WHERE coalesce(copying_from <> $1,
         EXISTS (SELECT 1 FROM channel WHERE name NOT LIKE '$sys.%') OR EXISTS (SELECT 1 FROM acl_state))";
     if sql.query_opt(has_other_data, &[&origin])?.is_some() {
-        let message = "the target already has the data of a hub: use an empty database. To move several servers' files, \
-            merge them first";
+        let message = "the target already contains a hub's data; use an empty database (to move several servers' files, merge them first)";
         return Err(Error::new(ErrorKind::Other, message));
     }
 

@@ -48,19 +48,19 @@ impl From<rusqlite::Error> for Error {
     fn from(error: rusqlite::Error) -> Error {
         use rusqlite::Error::{FromSqlConversionFailure, InvalidColumnType, Utf8Error};
         let (kind, summary) = match (&error, error.sqlite_error_code()) {
-            (_, Some(ErrorCode::DiskFull)) => (ErrorKind::Full, "the disk of the database is full"),
-            (_, Some(ErrorCode::SystemIoFailure)) => (ErrorKind::Io, "the disk of the database failed"),
+            (_, Some(ErrorCode::DiskFull)) => (ErrorKind::Full, "the database disk is full"),
+            (_, Some(ErrorCode::SystemIoFailure)) => (ErrorKind::Io, "database I/O error"),
             (_, Some(ErrorCode::CannotOpen | ErrorCode::PermissionDenied | ErrorCode::ReadOnly)) => {
-                (ErrorKind::Io, "the database cannot be opened or written")
+                (ErrorKind::Io, "cannot open or write the database")
             }
             (_, Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase))
             | (FromSqlConversionFailure(..) | InvalidColumnType(..) | Utf8Error(..), _) => {
-                (ErrorKind::Corrupt, "the database is damaged")
+                (ErrorKind::Corrupt, "the database is corrupt")
             }
             (_, Some(ErrorCode::DatabaseBusy | ErrorCode::DatabaseLocked)) => {
-                (ErrorKind::InUse, "another program is writing to the database")
+                (ErrorKind::InUse, "the database is locked by another process")
             }
-            _ => (ErrorKind::Other, "the database refused"),
+            _ => (ErrorKind::Other, "database error"),
         };
         Error::new(kind, format!("{summary}: {error}"))
     }

@@ -77,9 +77,7 @@ pub struct Record<'a> {
 
 impl Default for Record<'_> {
     fn default() -> Self {
-        let payload = Payload::Text("");
-        let (hlc, seq, at_ms) = (0, 0, 0);
-        Record { hlc, seq, origin: "", server: None, at_ms, from: "", payload, headers: None, reply: None }
+        Record { hlc: 0, seq: 0, origin: "", server: None, at_ms: 0, from: "", payload: Payload::Text(""), headers: None, reply: None }
     }
 }
 

@@ -38,7 +38,7 @@ pub struct Page {
 impl Page {
     /// Iterates over the messages and their channel names.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&str, Record<'_>)> + ExactSizeIterator {
-        self.rows.iter().map(|(_, row)| decode(row).expect("a row is validated when it is added"))
+        self.rows.iter().map(|(_, row)| decode(row).expect("rows are validated on insertion"))
     }
 
     pub fn len(&self) -> usize {

@@ -95,7 +95,7 @@ fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
             // channels.
             while new.contains('%') && !used_names.insert(id(scope, &new)) {
                 new = new.replacen('%', "~%", 1);
-                log::warn!(old = old, new = new.as_str(); "renamed a channel whose new spelling is taken");
+                log::warn!(old = old, new = new.as_str(); "renamed a channel because its converted name is already in use");
                 // Copy the ACL rules so that the renamed channel's history stays protected.
                 let copy_rules =
                     "INSERT INTO acl_rule SELECT who, $1, access, account FROM acl_rule WHERE subject = $2

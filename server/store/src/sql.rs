@@ -143,7 +143,7 @@ impl Row {
     /// [`ErrorKind::Corrupt`] if the column is missing, has the wrong type or is out of range.
     pub fn get<'a, T: FromValue<'a>>(&'a self, index: usize) -> Result<T, Error> {
         self.0.get(index).and_then(T::from_value).ok_or_else(|| {
-            let message = format!("column {index} of a row is not a valid {}", std::any::type_name::<T>());
+            let message = format!("column {index} is not a valid {}", std::any::type_name::<T>());
             Error::new(ErrorKind::Corrupt, message)
         })
     }

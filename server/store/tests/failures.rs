@@ -86,7 +86,7 @@ fn commits_survive_killed_process() {
         assert!(lost.is_empty(), "lost {lost:?}");
         assert!(
             stored.iter().map(|(_, seq)| *seq).eq(1..=stored.len() as u64),
-            "a number is missing or repeated"
+            "a sequence number is missing or repeated"
         );
     }
     assert!(committed.len() > 100, "the children only committed {}", committed.len());

@@ -168,7 +168,7 @@ impl Model {
                 let state = self.channels.entry(channel).or_default();
                 (state.is_permanent, state.topic, state.retention) = (true, Some(topic.clone()), retention);
                 let topic = Some(Topic { text: topic.clone(), by: "bob".to_owned(), at_ms: NOW_MS });
-                let metadata = Metadata { is_permanent: true, topic, retention: retention, ..Metadata::default() };
+                let metadata = Metadata { is_permanent: true, topic, retention, ..Metadata::default() };
                 channels::put(transaction, CHANNELS[channel], &metadata).unwrap();
             }
             Step::Delete { channel } => {
@@ -270,7 +270,9 @@ fn run(steps: Vec<Step>) {
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let mut database = Sqlite::open(dir.path()).unwrap();
     let mut reader = database.reader().unwrap();
-    let (mut model, mut hlc, server) = (Model::default(), (NOW_MS as u64) << 13, database.server());
+    let mut model = Model::default();
+    let mut hlc = (NOW_MS as u64) << 13;
+    let server = database.server();
     let mut steps = steps.into_iter().peekable();
     while let Some(step) = steps.next() {
         match step {

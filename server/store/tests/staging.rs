@@ -134,7 +134,9 @@ fn low_rate_writes_under_two_kilobytes_per_message() {
         // Insert in the order that earlier merges would have produced.
         let mut messages: Vec<_> = (0..200 * HISTORY_LIMIT).map(message).collect();
         messages.sort_by_key(|(channel, record)| ((record.seq - 1) / 120, channel.clone()));
-        messages.iter().for_each(|(channel, record)| transaction.save(channel, record).unwrap());
+        for (channel, record) in &messages {
+        transaction.save(channel, record).unwrap();
+        }
     });
     database.checkpoint().unwrap();
 

@@ -111,7 +111,8 @@ impl SimCluster {
         let seed = Some(self.seed ^ (self.incarnations << 20));
         let membership = Membership::new(member, Settings { seed, keys: keys(), max_packet: 1400 }, now);
         let node = &mut self.servers[server];
-        (node.membership, node.suspended) = (Some(membership), false);
+        node.membership = Some(membership);
+        node.suspended = false;
         node.socket_buffer.clear();
         for seed in seeds.iter().filter(|seed| **seed != server) {
             self.with_membership(server, |membership, now| membership.announce(now, addr(*seed)));
@@ -148,7 +149,7 @@ impl SimCluster {
     /// Calls `call` on a server's membership and applies the resulting effects.
     pub fn with_membership<R>(&mut self, server: usize, call: impl FnOnce(&mut Membership, Now) -> R) -> R {
         let now = self.now(server);
-        let result = call(self.servers[server].membership.as_mut().expect("it lives"), now);
+        let result = call(self.servers[server].membership.as_mut().expect("the server is running"), now);
         self.apply_effects(server);
         result
     }
@@ -238,7 +239,7 @@ impl SimCluster {
 
     /// Returns a running server's membership.
     pub fn membership(&self, server: usize) -> &Membership {
-        self.servers[server].membership.as_ref().expect("it lives")
+        self.servers[server].membership.as_ref().expect("the server is running")
     }
 
     /// Returns the run ID of a server's current incarnation.
@@ -283,7 +284,9 @@ impl SimCluster {
     }
 
     pub fn clear_events(&mut self) {
-        self.servers.iter_mut().for_each(|node| node.events.clear());
+        for server in &mut self.servers {
+            server.events.clear();
+        }
     }
 
     /// Returns the time since the simulation started.

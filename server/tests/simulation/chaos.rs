@@ -208,7 +208,7 @@ impl World {
                     (self.rng.usize(0..self.hosts.len()), self.rng.usize(0..self.hosts.len()));
                 let (a, b) = (self.hosts[a].addr, self.hosts[b].addr);
                 let both = self.rng.bool();
-                trace!(self, "nothing passes from {a} to {b}, and back: {both}");
+                trace!(self, "link cut from {a} to {b}, both directions: {both}");
                 self.network.cut(a, b);
                 if both {
                     self.network.cut(b, a);
@@ -219,11 +219,11 @@ impl World {
                 for host in &self.hosts {
                     sides[usize::from(self.rng.bool())].push(host.addr);
                 }
-                trace!(self, "the network is in two: {sides:?}");
+                trace!(self, "network partitioned: {sides:?}");
                 self.network.partition(&sides[0], &sides[1]);
             }
             30..52 => {
-                trace!(self, "the network is whole");
+                trace!(self, "network healed");
                 self.network.heal();
             }
             52..62 => {
@@ -276,7 +276,7 @@ impl World {
 
     /// Repairs the network, resumes suspended servers and restarts some of the dead ones.
     pub fn heal(&mut self) {
-        trace!(self, "everything heals");
+        trace!(self, "healing all faults");
         self.is_healed = true;
         self.network.heal();
         self.network.conditions = Conditions::default();

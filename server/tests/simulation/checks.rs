@@ -42,17 +42,17 @@ impl World {
         assert!(!batch.channel.starts_with('$'), "{} was sent between servers", batch.channel);
         for item in &batch.items {
             let raw = &*item.payload.to_str();
-            let data: Value = serde_json::from_str(raw).expect("what was published");
+            let data: Value = serde_json::from_str(raw).expect("a published payload");
             let publisher = data["p"].as_u64().expect("a publisher") as usize;
             let incarnation = self.clients[publisher].incarnation;
-            assert_eq!(incarnation, sender_incarnation, "run {sender_incarnation} sent what run {incarnation} accepted: {raw}");
+            assert_eq!(incarnation, sender_incarnation, "incarnation {sender_incarnation} forwarded a message published on {incarnation}: {raw}");
         }
     }
 
     /// Checks a message that a client received.
     pub fn check_message(&mut self, client_idx: usize, event: Value) {
         let (channel, origin) = (text(&event["channel"]), text(&event["origin"]));
-        let seq = event["seq"].as_u64().expect("a count");
+        let seq = event["seq"].as_u64().expect("a sequence number");
         let data = &event["data"];
         self.checks.messages += 1;
         let sim_client = &mut self.clients[client_idx];
@@ -63,7 +63,7 @@ impl World {
         let last = sim_client.deliveries.last_seq.insert((origin.clone(), channel.clone()), seq);
         assert!(
             last.is_none_or(|last| last < seq),
-            "client {client_idx} got {seq} after {last:?} of {origin} {channel}"
+            "client {client_idx} received seq {seq} after {last:?} from {origin} on {channel}"
         );
         sim_client.deliveries.missed += last.map_or(0, |last| seq - last - 1);
         if channel.starts_with("$sys") {
@@ -74,10 +74,10 @@ impl World {
         trace!(self, "client {client_idx} receives {channel} {seq} of {origin}: {publisher} {n}");
         let sim_client = &mut self.clients[client_idx];
         let last = sim_client.deliveries.last_counter.insert((publisher, channel.clone()), n);
-        assert!(last.is_none_or(|last| last < n), "client {client_idx} got {n} of {publisher} after {last:?}");
+        assert!(last.is_none_or(|last| last < n), "client {client_idx} received message {n} after {last:?} from publisher {publisher}");
         if let Role::Member(group) = sim_client.role {
             let is_first = self.checks.group_deliveries.insert((group, origin.clone(), channel.clone(), seq));
-            assert!(is_first, "{group} got {origin} {channel} {seq} twice");
+            assert!(is_first, "group {group} received {origin} {channel} {seq} twice");
         }
         if self.is_healed {
             self.clients[client_idx].probes.push(event);
@@ -88,17 +88,17 @@ impl World {
     fn check_client_event(&mut self, client_idx: usize, channel: &str, data: &Value) {
         let Some(id) = data["client_id"].as_str().and_then(|id| Uuid::parse_str(id).ok()) else { return };
         let client = self.checks.clients_by_id.get(&id).copied();
-        trace!(self, "watcher {client_idx} hears {channel} of {client:?}: {}", data["reason"]);
+        trace!(self, "watcher {client_idx} receives {channel} for {client:?}: {}", data["reason"]);
         let is_open = channel == "$sys.client.opened";
-        let client = client.map_or("a client that is just coming".to_owned(), |n| format!("client {n}"));
+        let client = client.map_or("a connecting client".to_owned(), |n| format!("client {n}"));
         let was_open = self.clients[client_idx].deliveries.connected.insert(id, is_open);
         assert!(
             was_open != Some(is_open),
-            "watcher {client_idx} got the same event twice in a row: {channel} of {client}"
+            "watcher {client_idx} received {channel} twice in a row for {client}"
         );
         assert!(
             is_open || was_open.is_some(),
-            "watcher {client_idx} was told that {client} closed, but not that it connected"
+            "watcher {client_idx} received a closed event without an opened event for {client}"
         );
     }
 
@@ -106,6 +106,6 @@ impl World {
         let number = event["data"]["d"].as_u64().expect("a number");
         trace!(self, "client {client_idx} receives direct message {number}");
         // Several connections may share a name, and each receives the message once.
-        assert!(self.checks.direct_deliveries.insert((number, client_idx)), "direct message {number} came twice");
+        assert!(self.checks.direct_deliveries.insert((number, client_idx)), "direct message {number} was delivered twice");
     }
 }

@@ -49,12 +49,12 @@ impl World {
             if view != all {
                 let members: Vec<_> =
                     process.node.members().map(|m| (&m.member.name, m.member.pid, m.state)).collect();
-                return Err(format!("{name} sees {members:?}"));
+                return Err(format!("{name} has members {members:?}"));
             }
             let links: BTreeSet<Uuid> =
                 process.server.cluster.peers.all().iter().map(|p| p.member.id).collect();
             if links.len() + 1 != all.len() || process.server.cluster.peers.all().len() != links.len() {
-                return Err(format!("{name} has {} links, of {} others", links.len(), all.len() - 1));
+                return Err(format!("{name} has {} links to {} peers", links.len(), all.len() - 1));
             }
             for &other in active.iter().filter(|other| **other != host) {
                 self.check_same_link(host, other)?;
@@ -74,7 +74,7 @@ impl World {
         let conns = (self.connection_to(a, b), self.connection_to(b, a));
         match conns {
             (Some(here), Some(there)) if here == there => Ok(()),
-            _ => Err(format!("{} and {} use wires {conns:?}", self.hosts[a].name, self.hosts[b].name)),
+            _ => Err(format!("{} and {} use different connections: {conns:?}", self.hosts[a].name, self.hosts[b].name)),
         }
     }
 
@@ -82,7 +82,7 @@ impl World {
     fn check_replicas(&self, host: usize, remote: usize) -> Result<(), String> {
         let (Some(process), Some(other)) = (self.process(host), self.process(remote)) else { return Ok(()) };
         let Some(peer) = process.server.cluster.peers.get(other.id()) else { return Err("no link".into()) };
-        let label = format!("{} of {}", self.hosts[host].name, self.hosts[remote].name);
+        let label = format!("{}'s replica of {}", self.hosts[host].name, self.hosts[remote].name);
         let replicas = peer.replicas.lock();
         let replicated: BTreeMap<String, Interest> =
             replicas.interest.sorted().into_iter().map(|(k, v)| (k.clone(), v.clone())).collect();
@@ -93,21 +93,21 @@ impl World {
             .filter(|(_, interest)| !interest.is_empty())
             .collect();
         if replicated != actual {
-            return Err(format!("the interest that {label} knows is {replicated:?}, and true is {actual:?}"));
+            return Err(format!("{label} has interest {replicated:?}, expected {actual:?}"));
         }
         let replicated: BTreeSet<String> =
             replicas.services.sorted().into_iter().map(|(k, v)| format!("{k} {v:?}")).collect();
         let actual: BTreeSet<String> =
             offers(&other.server).into_iter().map(|(k, v)| format!("{k} {v:?}")).collect();
         if replicated != actual {
-            return Err(format!("the services that {label} knows are {replicated:?}, and true is {actual:?}"));
+            return Err(format!("{label} has services {replicated:?}, expected {actual:?}"));
         }
         let mut clients: Table<ClientRow> = Table::default();
         for client in other.server.hub.clients.all() {
             clients.set(&client.id.to_string(), Some(peers::client_row(&client)));
         }
         if process.server.cluster.peers.directory().digest(other.id()) != clients.digest() {
-            return Err(format!("the clients that {label} knows are not those that there are"));
+            return Err(format!("{label} has an outdated client table"));
         }
         Ok(())
     }
@@ -115,10 +115,10 @@ impl World {
     /// Waits for convergence and then checks the guarantees that clients rely on.
     pub fn check_healed(&mut self) {
         let elapsed =
-            self.run_until(CONVERGENCE_TIMEOUT, World::check_converged).unwrap_or_else(|error| panic!("no agreement in 10 s: {error}"));
-        trace!(self, "all agree after {elapsed}");
+            self.run_until(CONVERGENCE_TIMEOUT, World::check_converged).unwrap_or_else(|error| panic!("no convergence within 10 s: {error}"));
+        trace!(self, "converged after {elapsed} µs");
         self.run_for(SEC);
-        self.check_converged().unwrap_or_else(|error| panic!("they agreed, and now: {error}"));
+        self.check_converged().unwrap_or_else(|error| panic!("diverged after converging: {error}"));
         self.check_watchers();
         let probers: Vec<usize> =
             self.active_hosts().into_iter().map(|host| self.connect(host, Role::Prober)).collect();
@@ -131,7 +131,7 @@ impl World {
         self.check_services(&probers);
         self.run_for(SEC * 7 / 2);
         self.check_nothing_pending();
-        assert!(self.checks.messages > 0, "nothing happened");
+        assert!(self.checks.messages > 0, "no messages were delivered");
     }
 
     /// Checks that each watcher's events reflect exactly the connected clients.
@@ -156,8 +156,8 @@ impl World {
                 let missing: Vec<_> =
                     open.difference(&reported).filter(|id| !own.contains(id)).map(index_of).collect();
                 let name = &self.hosts[host].name;
-                assert!(stale.is_empty(), "{name} was not told that clients {stale:?} are gone");
-                assert!(missing.is_empty(), "{name} was not told that clients {missing:?} are there");
+                assert!(stale.is_empty(), "{name} missed the closed events of clients {stale:?}");
+                assert!(missing.is_empty(), "{name} missed the opened events of clients {missing:?}");
             }
         }
     }
@@ -167,7 +167,9 @@ impl World {
     fn check_probes(&mut self, probers: &[usize]) {
         for channel in CHANNELS {
             for &prober in probers {
-                self.clients.iter_mut().for_each(|sim_client| sim_client.probes.clear());
+                for sim_client in &mut self.clients {
+                    sim_client.probes.clear();
+                }
                 let command_id = self.send_command(
                     prober,
                     &format!(
@@ -191,7 +193,7 @@ impl World {
                     assert_eq!(
                         received,
                         usize::from(is_subscribed),
-                        "client {index} got {received} of one probe of {prober} in {channel}"
+                        "client {index} received {received} copies of prober {prober}'s probe on {channel}"
                     );
                 }
                 for group in GROUPS {
@@ -199,7 +201,7 @@ impl World {
                     assert_eq!(
                         received,
                         members.min(1),
-                        "{group} has {members} members for {channel} and got {received}"
+                        "group {group} has {members} members on {channel} and received {received} copies"
                     );
                     expected += members.min(1);
                 }
@@ -208,7 +210,7 @@ impl World {
                 // A client on another server counts once for each of its matching patterns.
                 assert!(
                     subscribers >= expected as u64,
-                    "{subscribers} subscribers of {channel}, and there are {expected}"
+                    "{subscribers} subscribers reported on {channel}, expected at least {expected}"
                 );
             }
         }
@@ -217,7 +219,7 @@ impl World {
     fn expect_ok(&self, client_idx: usize, id: u64) -> &Value {
         let reply =
             self.clients[client_idx].replies.get(&id).unwrap_or_else(|| panic!("no reply {id} for {client_idx}"));
-        reply.get("ok").unwrap_or_else(|| panic!("client {client_idx} was refused: {reply}"))
+        reply.get("ok").unwrap_or_else(|| panic!("client {client_idx} received an error: {reply}"))
     }
 
     /// Checks that `clients` and `who` list every client exactly once on every server.
@@ -245,8 +247,8 @@ impl World {
                 .map(|c| format!("\"{}\"", c.id))
                 .collect();
             all.sort();
-            assert_eq!(ids.len(), all.len(), "clients lists another number than there is");
-            assert!(ids == all, "clients lists others than there are");
+            assert_eq!(ids.len(), all.len(), "`clients` returned the wrong number of clients");
+            assert!(ids == all, "`clients` returned the wrong clients");
             for (channel, who) in who_commands {
                 let rows = self.expect_ok(prober, who)["clients"].as_array().expect("rows").len();
                 let is_subscribed = |p: &&crate::people::SimClient| {
@@ -286,10 +288,10 @@ impl World {
     fn check_nothing_pending(&self) {
         for host in self.active_hosts() {
             let Some(server) = self.server(host) else { continue };
-            assert_eq!(server.services.counts().1, 0, "requests wait forever on {}", server.hub.name);
+            assert_eq!(server.services.counts().1, 0, "requests are still pending on {}", server.hub.name);
         }
         for (index, sim_client) in self.clients.iter().enumerate().filter(|(_, sim_client)| !sim_client.disconnected) {
-            assert!(sim_client.pending.is_empty(), "client {index} still waits: {:?}", sim_client.pending);
+            assert!(sim_client.pending.is_empty(), "client {index} has pending commands: {:?}", sim_client.pending);
         }
     }
 }

@@ -52,7 +52,7 @@ fn run_seed(seed: u64) -> Result<(), String> {
         result.map_err(|e| match (e.downcast_ref::<String>(), e.downcast_ref::<&str>()) {
             (Some(text), _) => text.clone(),
             (_, Some(text)) => (*text).to_owned(),
-            _ => "it panicked".to_owned(),
+            _ => "panicked with a non-string payload".to_owned(),
         })
     };
     let first = run_once(false)?;
@@ -62,7 +62,7 @@ fn run_seed(seed: u64) -> Result<(), String> {
 
     let second = run_once(false)?;
     if first != second {
-        return Err(format!("two runs of one seed differ: {first:x} and {second:x}"));
+        return Err(format!("nondeterministic trace: {first:x} and {second:x}"));
     }
     Ok(())
 }
@@ -74,7 +74,8 @@ fn faults_cause_no_duplicates_and_cluster_converges() {
         return;
     }
     let seeds = env_number("HUBBUB_SEEDS").unwrap_or(SEEDS);
-    let (next, started) = (AtomicU64::new(env_number("HUBBUB_FIRST_SEED").unwrap_or(0)), Instant::now());
+    let next = AtomicU64::new(env_number("HUBBUB_FIRST_SEED").unwrap_or(0));
+    let started = Instant::now();
     let end = next.load(Ordering::Relaxed) + seeds;
     let failed: Vec<String> = std::thread::scope(|scope| {
         let worker = || {
@@ -86,7 +87,7 @@ fn faults_cause_no_duplicates_and_cluster_converges() {
                 }
                 if let Err(error) = run_seed(seed) {
                     failed.push(format!(
-                        "seed {seed}: {error}\n  again: HUBBUB_SEED={seed} cargo test -p hubbub-server --test simulation -- --nocapture"
+                        "seed {seed}: {error}\n  reproduce with: HUBBUB_SEED={seed} cargo test -p hubbub-server --test simulation -- --nocapture"
                     ));
                 }
             }
@@ -110,7 +111,7 @@ fn server_without_links_does_not_record_changes() {
     let client = world.connect(0, people::Role::Plain);
     world.subscribe_to(client, "some.pattern.*", None);
     world.send_command(client, r#""op":"serve","service":"upper""#);
-    let server = world.server(0).expect("it lives");
+    let server = world.server(0).expect("the server is running");
     assert!(!server.cluster.peers.has_links());
     assert!(server.hub.channels.interest.take().is_empty() && server.services.take_changes().is_empty());
 }

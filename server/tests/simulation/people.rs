@@ -54,12 +54,12 @@ impl World {
     /// Connects a client and returns its index.
     pub fn connect(&mut self, host: usize, role: Role) -> usize {
         let now = self.now(host);
-        let server = self.server(host).expect("it lives");
+        let server = self.server(host).expect("the server is running");
         let index = self.clients.len();
         let addr = SocketAddr::from(([192, 0, 2, host as u8], 10_000 + (index % 50_000) as u16));
         let mut turn = TurnContext::new(now);
         let client = server.hub.open(addr, None, &format::UNDECIDED, &mut turn);
-        let process = self.process_mut(host).expect("it lives");
+        let process = self.process_mut(host).expect("the server is running");
         process.clients.insert(client.key, index);
         let incarnation = process.incarnation;
         self.clients.push(SimClient {
@@ -117,8 +117,9 @@ impl World {
         if process.suspended {
             return process.deferred.push(Event::ClientInput(client_idx, lines.to_owned()));
         }
-        trace!(self, "client {client_idx} says {}", lines.trim_end());
-        let (mut turn, sim_client) = (TurnContext::new(now), &mut self.clients[client_idx]);
+        trace!(self, "client {client_idx} sends {}", lines.trim_end());
+        let mut turn = TurnContext::new(now);
+        let sim_client = &mut self.clients[client_idx];
         let used = sim_client.session.on_data(&mut turn, Input::Borrowed(lines.as_bytes()));
         self.finish_turn(host, turn);
         if used < lines.len() {
@@ -133,7 +134,7 @@ impl World {
         let host = sim_client.host;
         let now = self.now(host);
         let Some(server) = self.server(host) else { return };
-        trace!(self, "client {client_idx} goes");
+        trace!(self, "client {client_idx} disconnects");
         let mut turn = TurnContext::new(now);
         server.hub.close(&self.clients[client_idx].client, CloseReason::ByClient("closed by client"), &mut turn);
         let key = self.clients[client_idx].client.key;
@@ -166,7 +167,9 @@ impl World {
                 NextWrite::Idle => break false,
                 NextWrite::Ended => break true,
                 NextWrite::Chunk(chunk) => {
-                    chunk.all_slices().iter().for_each(|slice| bytes.extend_from_slice(slice));
+                    for slice in chunk.all_slices().iter() {
+                        bytes.extend_from_slice(slice);
+                    }
                     spent = chunk;
                 }
             }
@@ -174,7 +177,7 @@ impl World {
         let Some(client_idx) = client_idx else { return };
         for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             let value: Value = serde_json::from_slice(line).unwrap_or_else(|e| {
-                panic!("client {client_idx} was sent {}: {e}", String::from_utf8_lossy(line))
+                panic!("client {client_idx} received invalid JSON {}: {e}", String::from_utf8_lossy(line))
             });
             self.handle_line(client_idx, value);
         }
@@ -191,7 +194,7 @@ impl World {
             "message" => self.check_message(client_idx, value),
             "direct" => self.check_direct_message(client_idx, &value),
             "request" => self.handle_request(client_idx, &value),
-            event => trace!(self, "client {client_idx} is told {event}: {}", value["message"]),
+            event => trace!(self, "client {client_idx} receives {event}: {}", value["message"]),
         }
     }
 
@@ -202,7 +205,7 @@ impl World {
         };
         let sim_client = &mut self.clients[client_idx];
         // A publish without an id gets a reply only if it fails.
-        let id = re.unwrap_or_else(|| panic!("client {client_idx} was refused: {outcome}"));
+        let id = re.unwrap_or_else(|| panic!("client {client_idx}'s publish was rejected: {outcome}"));
         if id == 0 {
             return trace!(self, "client {client_idx} has responded: {outcome}");
         }
@@ -214,13 +217,13 @@ impl World {
         }
         let echoed = reply["ok"]["data"]["q"].as_u64();
         assert!(echoed.is_none_or(|q| command.contains(&format!("\"q\":{q}}}"))), "{command} got {reply}");
-        trace!(self, "client {client_idx} has reply {id}: {outcome}");
+        trace!(self, "client {client_idx} receives reply {id}: {outcome}");
     }
 
     /// Handles a service request. The client responds after a random delay, or sometimes not at all
     /// while faults are being injected.
     fn handle_request(&mut self, client_idx: usize, request: &Value) {
-        trace!(self, "client {client_idx} is asked {}", request["data"]);
+        trace!(self, "client {client_idx} receives request {}", request["data"]);
         let responds = self.is_healed || self.rng.u32(0..5) > 0;
         if responds {
             let (id, data) = (&request["request_id"], &request["data"]);

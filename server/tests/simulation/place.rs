@@ -96,7 +96,7 @@ impl World {
         let id = uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &tail).into_uuid();
         let Host { name, addr, .. } = &self.hosts[host];
         let (name, addr) = (name.clone(), *addr);
-        trace!(self, "{name} starts as run {incarnation} at {addr}");
+        trace!(self, "{name} starts as incarnation {incarnation} at {addr}");
         let client_addr = SocketAddr::new(addr.ip(), 7411);
         let me = Member {
             id,
@@ -230,8 +230,8 @@ impl World {
                 }
             }
             Effect::Activate { link } => {
-                let Some((peer, ..)) = link_of(link) else { panic!("{name} uses a link that is not there") };
-                trace!(self, "{name} uses link {link} to {}", peer.name);
+                let Some((peer, ..)) = link_of(link) else { panic!("{name} activates an unknown link") };
+                trace!(self, "{name} activates link {link} to {}", peer.name);
                 assert!(peers.get(peer.member.id).is_none(), "{name} uses two links to {}", peer.name);
                 peers.activate(&server.hub, &peer, turn);
             }
@@ -246,12 +246,12 @@ impl World {
                 peers.deactivate(&server.hub, &peer, turn);
             }
             Effect::MemberUp(member) => {
-                trace!(self, "{name} sees {} come, run {}", member.name, member.pid);
+                trace!(self, "{name}: member {} is up, incarnation {}", member.name, member.pid);
                 let (name, origin) = (member.name.as_str(), member.origin());
                 server.hub.announce_for(name, &SysEvent::ServerJoined { name, origin: &origin }, turn);
             }
             Effect::MemberDown { member, left } => {
-                trace!(self, "{name} sees {} go, run {}, left: {left}", member.name, member.pid);
+                trace!(self, "{name}: member {} is down, incarnation {}, left: {left}", member.name, member.pid);
                 let (name, origin) = (member.name.as_str(), member.origin());
                 let (event, reason) = if left {
                     (SysEvent::ServerLeft { name, origin: &origin }, "server-left")
@@ -261,7 +261,7 @@ impl World {
                 peers.remove_server(&server.hub, member.id, name, reason, turn);
                 server.hub.announce_for(name, &event, turn);
             }
-            Effect::Rejoined => trace!(self, "{name} was taken for dead and has come back"),
+            Effect::Rejoined => trace!(self, "{name} rejoins after being declared dead"),
             Effect::Conflict { message, .. } => panic!("{name} is in conflict: {message}"),
         }
     }
@@ -271,8 +271,12 @@ impl World {
         let Some(server) = self.server(host) else { return };
         server.hub.finish_turn(&mut turn);
         let dirty = turn.into_dirty();
-        dirty.peers.iter().for_each(|peer| self.flush_peer(host, peer));
-        dirty.clients.iter().for_each(|client| self.flush_client(host, client));
+        for peer in dirty.peers.iter() {
+            self.flush_peer(host, peer);
+        }
+        for client in dirty.clients.iter() {
+            self.flush_client(host, client);
+        }
         self.update_deadline(host);
     }
 
@@ -294,7 +298,7 @@ impl World {
         }
         let draining = server.hub.is_draining() || process.leaving;
         for (conn, side) in timed_out {
-            trace!(self, "{} has not heard of wire {conn} for long", server.hub.name);
+            trace!(self, "{}: connection {conn} timed out", server.hub.name);
             self.close_endpoint(conn, side);
         }
         let mut turn = TurnContext::new(now);
@@ -317,7 +321,7 @@ impl World {
     pub fn suspend(&mut self, host: usize, duration: Time) {
         if let Some(process) = self.process_mut(host) {
             process.suspended = true;
-            trace!(self, "{} stands still for {} ms", self.hosts[host].name, duration / MS);
+            trace!(self, "{} is suspended for {} ms", self.hosts[host].name, duration / MS);
             self.schedule(host, duration, Event::Resume);
         }
     }
@@ -328,8 +332,10 @@ impl World {
         let Some(process) = self.process_mut(host).filter(|process| process.suspended) else { return };
         process.suspended = false;
         let (socket_buffer, deferred) = (std::mem::take(&mut process.socket_buffer), std::mem::take(&mut process.deferred));
-        deferred.into_iter().for_each(|event| self.schedule(host, 0, event));
-        trace!(self, "{} goes on", self.hosts[host].name);
+        for event in deferred {
+            self.schedule(host, 0, event);
+        }
+        trace!(self, "{} resumes", self.hosts[host].name);
         if timers_first {
             self.run_timers(host);
         }
@@ -342,7 +348,7 @@ impl World {
     /// Kills a process. Its connections are closed, or go silent if `host_dies` is set.
     pub fn kill(&mut self, host: usize, host_dies: bool) {
         let Some(process) = self.hosts[host].process.take() else { return };
-        trace!(self, "{} dies, machine too: {host_dies}", self.hosts[host].name);
+        trace!(self, "{} is killed, host dies: {host_dies}", self.hosts[host].name);
         self.hosts[host].is_up = !host_dies;
         self.drop_connections(host, process.incarnation, host_dies);
         for client_idx in process.clients.into_values() {

@@ -104,15 +104,17 @@ impl World {
         };
         let is_up = self.hosts[other].is_up;
         let Some(process) = self.process(other) else {
-            return match is_up {
-                true => fail(self, response_at, DialError::ConnectionRefused),
-                false => fail(self, started + CONNECT_TIMEOUT, DialError::Unreachable),
+            return if is_up {
+                fail(self, response_at, DialError::ConnectionRefused)
+            } else {
+                fail(self, started + CONNECT_TIMEOUT, DialError::Unreachable)
             };
         };
         if process.suspended {
-            return match self.time < started + HANDSHAKE_TIMEOUT {
-                true => self.enqueue(50 * MS, None, Event::Dial(Box::new(attempt))),
-                false => fail(self, response_at, DialError::Unreachable),
+            return if self.time < started + HANDSHAKE_TIMEOUT {
+                self.enqueue(50 * MS, None, Event::Dial(Box::new(attempt)))
+            } else {
+                fail(self, response_at, DialError::Unreachable)
             };
         }
         if !self.is_healed && self.rng.u32(0..50) == 0 {
@@ -121,10 +123,10 @@ impl World {
         let Some(process) = self.process(other) else { return };
         let (member, other_incarnation, leaving) = (process.node.me().clone(), process.incarnation, process.leaving);
         if member.id != to {
-            return fail(self, response_at, DialError::Rejected(RejectCode::WrongRunId, "another run".into()));
+            return fail(self, response_at, DialError::Rejected(RejectCode::WrongRunId, "wrong run ID".into()));
         }
         if leaving {
-            return fail(self, response_at, DialError::Rejected(RejectCode::Draining, "about to stop".into()));
+            return fail(self, response_at, DialError::Rejected(RejectCode::Draining, "draining".into()));
         }
         let mut admitted = Ok(());
         self.with_node(other, |node, now| admitted = node.admit(now, &attempt.me));
@@ -272,7 +274,7 @@ impl World {
             (State::Open, Segment::Bytes(bytes)) => {
                 endpoints[side].receive_buffer.extend(bytes);
                 if suspended || self.rng.u32(0..10) == 0 {
-                    self.connections.get_mut(&conn).expect("it is there").endpoints[side].read_scheduled = true;
+                    self.connections.get_mut(&conn).expect("the connection exists").endpoints[side].read_scheduled = true;
                     let delay = self.rng.u64(MS..20 * MS);
                     self.enqueue(delay, Some((host, incarnation)), Event::Read(conn, side));
                 } else if !endpoints[side].read_scheduled {
@@ -315,11 +317,14 @@ impl World {
         let mut used = 0;
         loop {
             let mut turn = TurnContext::new(self.now(host));
-            let (start, mut adopted, mut frames_left) = (used, false, self.rng.u32(1..5));
+            let start = used;
+            let mut adopted = false;
+            let mut frames_left = self.rng.u32(1..5);
             while frames_left > 0 && !adopted {
-                let next = frame::decode(&bytes[used..]).unwrap_or_else(|e| panic!("{} said: {e}", peer.name));
+                let next = frame::decode(&bytes[used..]).unwrap_or_else(|e| panic!("invalid frame from {}: {e}", peer.name));
                 let Some((frame, length)) = next else { break };
-                (used, frames_left) = (used + length, frames_left - 1);
+                used += length;
+                frames_left -= 1;
                 match frame {
                     Frame::Adopt => adopted = true,
                     frame => {
@@ -352,7 +357,9 @@ impl World {
             return;
         }
         endpoint.state = State::Closing;
-        endpoint.peer.iter().for_each(|peer| peer.outbox.fail());
+        if let Some(peer) = &endpoint.peer {
+            peer.outbox.fail();
+        }
         let owner = Some((endpoint.host, endpoint.incarnation));
         self.send_segment(conn, side, Segment::Fin);
         let delay = self.rng.u64(0..2 * MS);
@@ -378,7 +385,7 @@ impl World {
         let Some(process) = self.process_mut(host) else { return };
         process.links.remove(&peer.link_id());
         let name = self.hosts[host].name.clone();
-        trace!(self, "{name}: link {} to {} has ended", peer.link_id(), peer.name);
+        trace!(self, "{name}: link {} to {} closed", peer.link_id(), peer.name);
         self.with_node(host, |node, now| node.on_link_lost(now, peer.link_id()));
         self.finish_drain_if_unlinked(host);
     }
@@ -410,7 +417,7 @@ impl World {
             if endpoints[side].state == State::Open && endpoints[side].peer.is_some() {
                 let lost = endpoints[side].in_flight.len();
                 endpoints[side].in_flight.clear();
-                trace!(self, "wire {conn} breaks for side {side}, {lost} pieces are lost");
+                trace!(self, "connection {conn} breaks on side {side}, {lost} segments lost");
                 self.send_segment(conn, 1 - side, Segment::Reset);
             }
         }

@@ -50,7 +50,7 @@ fn hex_digit(byte: u8) -> u8 {
 pub fn escape_text(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     push_escaped(text, &mut out);
-    String::from_utf8(out).expect("escaping keeps UTF-8")
+    String::from_utf8(out).expect("escaping preserves UTF-8")
 }
 
 /// Returns `true` if all bytes are printable ASCII. Has no early exit, so that the compiler can

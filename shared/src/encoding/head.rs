@@ -117,7 +117,9 @@ impl PublishPrefix {
         let rest = strip_prefix(unit, before)?;
         let end = memchr::memchr(*after.first()?, rest.as_bytes())?;
         let (name, rest) = (rest.get(..end)?, rest.get(end + after.len()..)?);
-        (unit.as_bytes()[before.len() + end..].starts_with(after)).then_some(())?;
+        if !unit.as_bytes()[before.len() + end..].starts_with(after) {
+        return None;
+        }
         let found = lookup(name)?;
         Some((parse_payload(encoding, rest)?, found))
     }
@@ -172,7 +174,7 @@ mod tests {
     }
 
     fn assert_parser_agrees(encoding: Encoding, unit: &str, name: &str, payload: Payload<'_>) {
-        let Some(Ok(full)) = encoding.parse(unit.as_bytes()) else { panic!("{unit:?} is no command") };
+        let Some(Ok(full)) = encoding.parse(unit.as_bytes()) else { panic!("{unit:?} is not a command") };
         let data = match payload {
             Payload::Text(text) => Value::Text(text),
             Payload::Json(raw) => Value::Json(raw),
@@ -216,7 +218,7 @@ mod tests {
         let first = line("k-1", "1");
         let Some(Ok(command)) = Encoding::Json.parse(first.as_bytes()) else { panic!("a command") };
         prefix.update(first.as_bytes(), &command);
-        assert_eq!(prefix.match_exact(Encoding::Json, &first), None, "the same key is no new message");
+        assert_eq!(prefix.match_exact(Encoding::Json, &first), None, "a keyed publish must not match exactly");
         prefix.update_with_key(first.as_bytes(), &command);
         let next = |line: &str| {
             let found = prefix.match_any_name(Encoding::Json, line, |key| Some(key.to_owned()));

@@ -31,16 +31,16 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
     let scanned = Scanner::new(text).object(|key, value| {
         if key.contains('\\') {
             key_error.get_or_insert_with(|| {
-                ProtocolError::new(Code::BadJson, "write the keys of a command without escapes")
+                ProtocolError::new(Code::BadJson, "command keys must not contain escapes")
             });
         } else if members[..count].iter().any(|(k, _)| *k == key) {
             key_error.get_or_insert_with(|| {
-                let message = format!("the key {} appears twice; name each key once", quote(key));
+                let message = format!("duplicate key {}", quote(key));
                 ProtocolError::new(Code::BadJson, message)
             });
         } else if count == MAX_COMMAND_KEYS {
             key_error.get_or_insert_with(|| {
-                ProtocolError::new(Code::BadJson, format!("a command has at most {MAX_COMMAND_KEYS} keys"))
+                ProtocolError::new(Code::BadJson, format!("a command may have at most {MAX_COMMAND_KEYS} keys"))
             });
         } else {
             members[count] = (key, value);
@@ -64,13 +64,13 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
     let op = find("op").ok_or_else(|| {
         with_id(ProtocolError::new(
             Code::BadCommand,
-            r#"a command is an object with a key "op", such as {"op":"help"}"#,
+            r#"a command must be an object with an "op" key, such as {"op":"help"}"#,
         ))
     })?;
     let op = parse_string(op).ok_or_else(|| with_id(ProtocolError::new(Code::BadCommand, "op must be a string")))?;
     let spec = CommandSpec::find(&op).ok_or_else(|| with_id(CommandSpec::unknown_command_error(&op)))?;
     if spec.encodings == Encodings::TextOnly {
-        let message = format!("{} is for text clients; leave out the id to get no reply", spec.name);
+        let message = format!("{} is available only to text clients; omit the id to suppress a reply", spec.name);
         return Err(with_id(ProtocolError::new(Code::BadCommand, message)));
     }
     let mut values = [None; MAX_ARGS];
@@ -129,7 +129,7 @@ pub fn compact(raw: &str) -> Cow<'_, str> {
     }
     let mut out = Vec::with_capacity(raw.len());
     push_reformatted(raw, b",", b":", &mut out);
-    Cow::Owned(String::from_utf8(out).expect("only ASCII was left out"))
+    Cow::Owned(String::from_utf8(out).expect("only ASCII bytes were removed"))
 }
 
 fn is_space(byte: u8) -> bool {
@@ -379,10 +379,14 @@ pub fn push_ok(id: &str, reply: &Reply, out: &mut Vec<u8>) {
     out.extend_from_slice(id.as_bytes());
     out.extend_from_slice(br#","ok":"#);
     let at = out.len();
-    serde_json::to_writer(&mut *out, reply).expect("replies hold no maps with odd keys");
+    serde_json::to_writer(&mut *out, reply).expect("replies have only string keys");
     // Payloads from peers may contain line feeds between tokens, which a client would parse as the
     // start of a new event.
-    out[at..].iter_mut().filter(|byte| **byte == b'\n').for_each(|byte| *byte = b' ');
+    for byte in &mut out[at..] {
+    if *byte == b'\n' {
+    *byte = b' ';
+    }
+    }
     out.push(b'}');
 }
 

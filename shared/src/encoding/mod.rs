@@ -237,7 +237,7 @@ impl Encoding {
     #[inline]
     pub fn parse(self, unit: &[u8]) -> Option<Result<Command<'_>, ParseError<'_>>> {
         let Ok(text) = simdutf8::basic::from_utf8(unit) else {
-            let error = ProtocolError::new(Code::NotUtf8, "commands are UTF-8, and this one is not");
+            let error = ProtocolError::new(Code::NotUtf8, "command is not valid UTF-8");
             return Some(Err(ParseError { error, id: None }));
         };
         match self {
@@ -251,7 +251,7 @@ impl Encoding {
 /// Fills in the length prefix of the frame that spans `out[at..]`, plus `deferred_len` bytes that
 /// will be inserted later.
 pub(crate) fn set_frame_length(out: &mut [u8], at: usize, deferred_len: usize) {
-    let length = u32::try_from(out.len() - at - 4 + deferred_len).expect("nothing the hub says has 4 GiB");
+    let length = u32::try_from(out.len() - at - 4 + deferred_len).expect("frame is smaller than 4 GiB");
     out[at..at + 4].copy_from_slice(&length.to_be_bytes());
 }
 
@@ -388,7 +388,7 @@ fn decode_frame(input: &[u8], max: usize) -> Decoded<'_> {
 }
 
 fn too_large(unit_name: &str, max: usize, declared: Option<usize>) -> ProtocolError {
-    let detail = declared.map(|n| format!(", and {n} were announced")).unwrap_or_default();
+    let detail = declared.map(|n| format!(", but its length prefix is {n}")).unwrap_or_default();
     ProtocolError::new(Code::TooLarge, format!("a {unit_name} may have at most {max} bytes{detail}"))
 }
 

@@ -26,16 +26,15 @@ impl ScanError {
     pub fn into_protocol_error(self) -> ProtocolError {
         match self {
             ScanError::TooDeep => {
-                let text = format!("JSON may be nested at most {MAX_JSON_DEPTH} deep");
+                let text = format!("JSON may be nested at most {MAX_JSON_DEPTH} levels deep");
                 ProtocolError::new(Code::TooDeep, text)
             }
             ScanError::Syntax(expected, offset) => {
-                ProtocolError::new(Code::BadJson, format!("not valid JSON at byte {offset}: expected {expected}"))
+                ProtocolError::new(Code::BadJson, format!("invalid JSON at byte {offset}: expected {expected}"))
             }
             ScanError::NumberTooLarge(offset) => {
                 let message = format!(
-                    "the number at byte {offset} is beyond a 64-bit float, which receivers could not parse; \
-                     write it as a string"
+                    "the number at byte {offset} is out of range for a 64-bit float; send it as a string"
                 );
                 ProtocolError::new(Code::TooLarge, message)
             }
@@ -105,7 +104,7 @@ impl<'a> Scanner<'a> {
         if self.pos == self.text.len() {
             self.check_overflow()
         } else {
-            Err(self.syntax_error("nothing more"))
+            Err(self.syntax_error("the end of the input"))
         }
     }
 
@@ -298,7 +297,7 @@ impl<'a> Scanner<'a> {
                     self.pos += 1;
                     self.escape()?;
                 }
-                Some(_) => return Err(self.syntax_error("control characters as escapes")),
+                Some(_) => return Err(self.syntax_error("control characters to be escaped")),
                 None => return Err(self.syntax_error("a closing quote")),
             }
         }
@@ -313,7 +312,7 @@ impl<'a> Scanner<'a> {
             Some(b'u') => {
                 self.pos += 1;
                 match self.hex4()? {
-                    0xdc00..=0xdfff => Err(self.syntax_error("no lone surrogate")),
+                    0xdc00..=0xdfff => Err(self.syntax_error("a high surrogate before a low surrogate")),
                     0xd800..=0xdbff => {
                         self.expect(b'\\', "the second half of a surrogate pair")?;
                         self.expect(b'u', "the second half of a surrogate pair")?;
@@ -325,7 +324,7 @@ impl<'a> Scanner<'a> {
                     _ => Ok(()),
                 }
             }
-            _ => Err(self.syntax_error("an escape that JSON knows")),
+            _ => Err(self.syntax_error("a valid escape sequence")),
         }
     }
 

@@ -21,7 +21,7 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
     let (spec, spelling, mut rest) = split_command(line);
     let spec = spec.ok_or_else(|| CommandSpec::unknown_command_error(spelling))?;
     if spec.encodings == Encodings::JsonOnly {
-        let message = format!("{} is for JSON and frames; text clients say name NEW", spec.name);
+        let message = format!("{} is available only in JSON and frames; text clients use name NEW", spec.name);
         return Err(ProtocolError::new(Code::BadCommand, message));
     }
     let mut values = [None; MAX_ARGS];
@@ -51,12 +51,12 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
         };
         values[n] = Some(value).filter(|t| !t.is_empty()).map(Value::Text);
         if arg.required && values[n].is_none() {
-            let message = format!("{} needs {}: {}", spec.name, arg.name, spec.usage_line());
+            let message = format!("{} requires {}; usage: {}", spec.name, arg.name, spec.usage_line());
             return Err(ProtocolError::bad_argument(message));
         }
     }
     if !rest.is_empty() && !rest.trim_end().is_empty() {
-        let message = format!("{} is more than {} takes: {}", quote(rest), spec.name, spec.usage_line());
+        let message = format!("unexpected argument {} for {}; usage: {}", quote(rest), spec.name, spec.usage_line());
         return Err(ProtocolError::bad_argument(message));
     }
     let command = Command { spec, id: None, values };
@@ -331,7 +331,11 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         Reply::Help(help) => {
             match help.commands.as_slice() {
                 [command] => rows.help_details(command),
-                commands => commands.iter().for_each(|row| rows.help_row(row)),
+                commands => {
+                for command in commands {
+                rows.help_row(command);
+                }
+                }
             }
             pluralize(help.commands.len(), "command")
         }

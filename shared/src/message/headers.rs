@@ -123,7 +123,8 @@ impl<'a> Headers<'a> {
 
     /// Removes a header and returns its value.
     pub fn remove(&mut self, name: &str) -> Option<String> {
-        let (removed, mut rest) = (self.get(name)?.into_owned(), Headers::default());
+        let removed = self.get(name)?.into_owned();
+        let mut rest = Headers::default();
         self.for_each(|key, value| {
             if key != name {
                 rest.append(key, &value);
@@ -198,7 +199,7 @@ mod tests {
 
     #[test]
     fn mutation_preserves_order_and_valid_json() {
-        let mut headers = Headers::parse("{ \"z\": \"{\",\n \"\\u0061\": \"1\" } ").expect("they are valid");
+        let mut headers = Headers::parse("{ \"z\": \"{\",\n \"\\u0061\": \"1\" } ").expect("valid headers");
         headers.set("b\"", "\n\\");
         headers.set("a", "2");
         assert_eq!(headers.as_json(), Some(r#"{"z":"{","b\"":"\n\\","a":"2"}"#));
@@ -206,7 +207,7 @@ mod tests {
         assert_eq!(["z", "b\"", "a"].map(|name| headers.remove(name).expect(name)), ["{", "\n\\", "2"]);
         assert!(headers.is_none() && serde_json::from_str::<Headers<'_>>(r#"{"a":1}"#).is_err());
 
-        let mut headers = Headers::parse("{ }").expect("they are valid");
+        let mut headers = Headers::parse("{ }").expect("valid headers");
         headers.set("a", "");
         assert_eq!(headers.as_json(), Some(r#"{"a":""}"#));
     }
@@ -216,8 +217,8 @@ mod tests {
         let json = r#"{"a":"1","\u0061":"2"}"#;
         assert!(Headers::parse(json).is_err());
 
-        let sent = serde_json::to_string(&Headers::trusted(Some(json))).expect("they are strings");
-        let received: Headers<'_> = serde_json::from_str(&sent).expect("what is written can be read");
+        let sent = serde_json::to_string(&Headers::trusted(Some(json))).expect("headers serialize");
+        let received: Headers<'_> = serde_json::from_str(&sent).expect("headers deserialize");
         assert_eq!(received.get("a").as_deref(), Some("1"));
     }
 }

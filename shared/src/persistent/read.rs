@@ -73,12 +73,11 @@ impl<'a> Message<'a> {
         let (members, scanned) = Members::scan(text);
         scanned.map_err(ScanError::into_protocol_error)?;
         if let Some(key) = members.duplicate_key {
-            let message = format!("the key {} appears twice; name each key once", quote(key));
+            let message = format!("duplicate key {}", quote(key));
             return Err(ProtocolError::new(Code::BadJson, message));
         }
         if members.op.is_some() {
-            let message = "op is for the hub's own commands, and the first frame of this connection had \
-                           none; open another connection for them";
+            let message = "op is not supported in the persistent protocol; open another connection for native commands";
             return Err(ProtocolError::new(Code::BadCommand, message));
         }
         let type_name = match dialect {
@@ -88,18 +87,17 @@ impl<'a> Message<'a> {
         let Some(raw) = type_name else {
             let key = dialect.key();
             let message =
-                format!("messages on this connection need the key {}, as the first had", quote(key));
+                format!("missing key {}: all messages must use the format of the connection's first frame", quote(key));
             return Err(ProtocolError::new(Code::BadCommand, message));
         };
         let bounded = Some(raw).filter(|raw| raw.len() <= MAX_TYPE_NAME_BYTES);
         let Some(type_name) = bounded.and_then(parse_string) else {
-            let message = format!("{} is a text of at most {MAX_TYPE_NAME_BYTES} bytes", dialect.key());
+            let message = format!("{} must be a string of at most {MAX_TYPE_NAME_BYTES} bytes", dialect.key());
             return Err(ProtocolError::bad_argument(message));
         };
         let data = members.data.unwrap_or("null");
         if dialect == Dialect::Pickle && (members.state.is_some() || is_indirect(data)) {
-            let message = "the data of this message is not in it (py/id, py/state or py/reduce), and here \
-                           no objects are made; send it as plain members";
+            let message = "py/id, py/state and py/reduce are not supported; send the data as plain members";
             return Err(ProtocolError::bad_argument(message));
         }
         Ok(Message { dialect, type_name, data })
@@ -194,7 +192,9 @@ pub(super) fn without_class(raw: &str) -> Cow<'_, str> {
         return Cow::Borrowed(raw);
     }
     let offset_of = |part: &str| part.as_ptr() as usize - raw.as_ptr() as usize;
-    let (mut stripped, mut found, mut end) = (String::from("{"), false, None);
+    let mut stripped = String::from("{");
+    let mut found = false;
+    let mut end = None;
     let scanned = Scanner::new(raw).object(|key, value| {
         // Includes the quote before the key.
         let start = offset_of(key) - 1;

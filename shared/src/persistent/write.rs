@@ -87,10 +87,10 @@ impl<E: fmt::Display> fmt::Display for EncodeError<E> {
         match self {
             EncodeError::Name(name) => write!(
                 f,
-                "there is no class for {}: a name has words of two letters or more, such as {OPEN} or big-thing",
+                "cannot map {} to a class: each word needs at least two letters, as in {OPEN} or big-thing",
                 quote(name)
             ),
-            EncodeError::Data(error) => write!(f, "cannot be written as JSON: {error}"),
+            EncodeError::Data(error) => write!(f, "cannot serialize as JSON: {error}"),
         }
     }
 }
@@ -235,7 +235,7 @@ mod tests {
     proptest! {
         #[test]
         fn data_round_trips_in_both_dialects(pairs in prop::collection::btree_map("\\PC{0,6}", any::<i32>(), 0..5), text in "\\PC{0,9}") {
-            let object = serde_json::to_string(&pairs).expect("a map of texts is JSON");
+            let object = serde_json::to_string(&pairs).expect("map serializes");
             for dialect in [Dialect::Plain, Dialect::Pickle] {
                 let mut out = Vec::new();
                 push_request(dialect, MODULES, "some-thing", &mut out, |out| {
@@ -248,7 +248,7 @@ mod tests {
                 let decoded: std::collections::BTreeMap<String, i32> =
                     serde_json::from_str(&message.payload()).expect("an object");
                 prop_assert_eq!(&decoded, &pairs);
-                let type_name = message.response_type_name().expect("a request is answered");
+                let type_name = message.response_type_name().expect("request has a response type");
                 let response = encode_response(dialect, &type_name, Payload::Text(&text));
                 let response = Message::parse(&response, dialect).expect("a message");
                 prop_assert_eq!(serde_json::from_str::<String>(response.data).ok(), Some(text.clone()));

@@ -54,8 +54,16 @@ struct Boundaries {
 
 impl Counter {
     pub fn new(framing: Framing, publishers: usize) -> Counter {
-        let (reassembly, length_prefix, next_seq) = (Vec::new(), Vec::new(), vec![0; publishers]);
-        Counter { framing, count: 0, samples: 0, remaining: 0, length_prefix, reassembly, sampled_at: 0, next_seq }
+        Counter {
+            framing,
+            count: 0,
+            samples: 0,
+            remaining: 0,
+            length_prefix: Vec::new(),
+            reassembly: Vec::new(),
+            sampled_at: 0,
+            next_seq: vec![0; publishers],
+        }
     }
 
     /// Processes received bytes and returns the number of messages that they complete.
@@ -100,8 +108,8 @@ impl Counter {
         let preview = || String::from_utf8_lossy(&message[..message.len().min(120)]).into_owned();
         let payload = payload(message).with_context(|| format!("not a message: {:?}", preview()))?;
         let stamp = payload.first_chunk().and_then(read_stamp);
-        let (publisher, seq) = stamp.with_context(|| format!("not the payload sent: {:?}", preview()))?;
-        ensure!(payload[STAMP_LEN..] == *filler, "not the payload sent: {:?}", preview());
+        let (publisher, seq) = stamp.with_context(|| format!("payload mismatch: {:?}", preview()))?;
+        ensure!(payload[STAMP_LEN..] == *filler, "payload mismatch: {:?}", preview());
         let next_seq = self.next_seq.get_mut(publisher).context("no such publisher")?;
         ensure!(seq >= *next_seq, "out of order: {seq} of publisher {publisher} came after {}", *next_seq - 1);
         *next_seq = seq + 1;
@@ -124,7 +132,8 @@ impl Counter {
             reassembly.extend_from_slice(bytes);
             &reassembly
         };
-        let (count_before, mut offset) = (self.count, 0);
+        let count_before = self.count;
+        let mut offset = 0;
         while let Some(length) = unit_len(&unread[offset..]) {
             let message = &unread[offset..offset + length];
             if payload(message).is_some() {
@@ -193,7 +202,9 @@ impl Counter {
             self.remaining -= len;
             completed += u64::from(self.remaining == 0);
         }
-        let (first_start, mut tail_start, mut first_end) = (offset, offset, None);
+        let first_start = offset;
+        let mut tail_start = offset;
+        let mut first_end = None;
         while offset < bytes.len() {
             tail_start = offset;
             let Some(length) = bytes[offset..].first_chunk::<4>() else {

@@ -70,11 +70,11 @@ struct Options {
 }
 
 fn parse_seconds(text: &str) -> Result<f64, String> {
-    let seconds: f64 = text.parse().map_err(|_| "a number of seconds, such as 2 or 0.5".to_owned())?;
+    let seconds: f64 = text.parse().map_err(|_| "expected a number of seconds, such as 2 or 0.5".to_owned())?;
     if (0.05..=600.0).contains(&seconds) {
         Ok(seconds)
     } else {
-        Err("0.05 to 600 seconds".into())
+        Err("must be between 0.05 and 600 seconds".into())
     }
 }
 
@@ -105,7 +105,7 @@ fn main() -> ExitCode {
 }
 
 fn list() {
-    println!("works:");
+    println!("scenarios:");
     for scenario in SCENARIOS {
         let titles: Vec<_> = scenario.rows.iter().map(|row| row.title).collect();
         println!("  {:<14} {}", scenario.key, titles.join("; "));
@@ -121,11 +121,11 @@ fn compare(mut options: Options) -> Result<bool> {
     if options.quick {
         (options.rounds, options.seconds) = (1, 0.3);
     }
-    let mut scenarios = select("work", SCENARIOS, |s| s.key, &options.rows)?;
+    let mut scenarios = select("scenario", SCENARIOS, |s| s.key, &options.rows)?;
     if options.quick && options.rows.is_empty() {
         scenarios.retain(|scenario| !scenario.slow);
     }
-    ensure!(server::has_two_cores(), "this needs core 0 for the servers and core 1 for the load");
+    ensure!(server::has_two_cores(), "cores 0 and 1 are required, for the servers and the load generator");
     server::raise_file_limit(scenarios.iter().map(|s| s.max_open_files(options.seconds)).max().unwrap_or(0))?;
 
     let mut available = Vec::new();
@@ -148,8 +148,10 @@ fn compare(mut options: Options) -> Result<bool> {
         let before: Vec<_> = BASELINES.iter().filter(is_selected).map(|peer| (peer, program.clone())).collect();
         available.extend(before);
     }
-    missing.iter().for_each(|line| eprintln!("missing: {line}"));
-    ensure!(!available.is_empty(), "there is no server to measure");
+    for line in &missing {
+        eprintln!("missing: {line}");
+    }
+    ensure!(!available.is_empty(), "no servers to measure");
     server::pin(server::LOAD_CORE)?;
 
     let versions = available.iter().map(|(p, program)| (p.key, server::version(p, program))).collect();
@@ -211,7 +213,7 @@ fn select<T>(
         None => key(item) == name,
     };
     if let Some(name) = names.iter().find(|name| !table.iter().any(|item| is_match(name, item))) {
-        bail!("no {kind} is called {name}; --list names them");
+        bail!("unknown {kind} {name}; see --list");
     }
     Ok(table.iter().filter(|item| names.is_empty() || names.iter().any(|name| is_match(name, item))).collect())
 }

@@ -175,7 +175,7 @@ impl Net {
     ) -> Result<()> {
         let deadline = Instant::now() + timeout;
         while !done(self)? {
-            ensure!(Instant::now() < deadline, "{description}: not done after {} s", timeout.as_secs());
+            ensure!(Instant::now() < deadline, "{description}: timed out after {} s", timeout.as_secs());
             self.wait(Some(Duration::from_millis(200)))?;
             self.read_ready(buffer, &mut on_data).with_context(|| description.to_owned())?;
         }

@@ -170,7 +170,7 @@ impl Relay {
             _ => {
                 let complete_len = memchr::memrchr(b'\n', bytes).map_or(0, |end| end + 1);
                 for message in bytes[..complete_len].split_inclusive(|b| *b == b'\n') {
-                    let number = parse_channel(message.get(2..8).context("a message has a header")?)?;
+                    let number = parse_channel(message.get(2..8).context("message is shorter than its header")?)?;
                     for &subscriber in &channels[number] {
                         if net.conns[subscriber].is_flushed() {
                             self.dirty.push(subscriber);

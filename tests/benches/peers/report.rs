@@ -151,14 +151,14 @@ impl Report {
         let rounds = if m.rounds == 1 { "1 round".into() } else { format!("medians of {} rounds", m.rounds) };
         let _ = writeln!(
             out,
-            "{rounds} of {} s; {}, Linux {}; server on core 0, load on core 1; 128 B unless said\n",
+            "{rounds} of {} s; {}, Linux {}; server on core 0, load on core 1; 128 B payloads unless noted\n",
             m.seconds, m.cpu, m.kernel
         );
         if m.others_busy > MAX_BACKGROUND_LOAD {
             let _ = writeln!(
                 out,
-                "This machine was not quiet: other programs used {:.0} % of the two cores. Rates and times are of \
-                 little use here, processor time of some.\n",
+                "Warning: other processes used {:.0} % of the two cores. \
+                 Rates and latencies are unreliable; CPU times are less affected.\n",
                 m.others_busy * 100.0
             );
         }
@@ -175,15 +175,14 @@ impl Report {
             out.push('\n');
         }
         out.push_str(
-            "× over 1 is better than the best other server, or than a bare relay that only \
-             receives and sends.\n* the generator's core was full and the server's was not: the server could do more than \
-             this; compare its CPU.\n\
-             a + b: µs of the publishers' server and of the subscribers', where they are two.\n",
+            "×: ratio to the best other server, or to a minimal relay; above 1 is better.\n\
+             *: limited by the load generator, not by the server; compare CPU time instead.\n\
+             a + b: µs on the publishers' server and on the subscribers' server.\n",
         );
         if self.peers.iter().any(|peer| peer.role == Role::WeakerDurability) {
             out.push_str(
-                "syncs later: answers before the message is on disk, so a power cut loses what was acknowledged; only shown, \
-                 not compared with.\n",
+                "syncs later: acknowledges before the message is on disk, \
+                 so a power failure can lose it; excluded from the ratios.\n",
             );
         }
         for line in &m.missing {

@@ -39,14 +39,14 @@ impl Script {
     ) -> Script {
         let mut payload = vec![0; STAMP_LEN];
         payload.extend_from_slice(filler);
-        let (stamp, _) = payload.split_first_chunk_mut().expect("a payload starts with its stamp");
+        let (stamp, _) = payload.split_first_chunk_mut().expect("payload is shorter than its stamp");
         write_stamp(stamp, publisher, 0);
         let repeats = (LAP_MESSAGES / channels.len()).min(LAP_BYTES / payload.len() / channels.len()).max(1);
         let (mut lap, mut offsets) = (Vec::new(), Vec::new());
         for channel in std::iter::repeat_n(channels, repeats).flatten() {
             let start = lap.len();
             protocol.publish(&channel, &payload, &mut lap);
-            let stamp = memchr::memmem::rfind(&lap[start..], &payload).expect("a publish holds its payload");
+            let stamp = memchr::memmem::rfind(&lap[start..], &payload).expect("encoded publish lacks its payload");
             offsets.push((start as u32, (start + stamp) as u32));
         }
         offsets.push((lap.len() as u32, 0));
@@ -73,7 +73,7 @@ impl Script {
                 && self.issued - issued_before < budget
             {
                 let stamp = self.offsets[self.stamped].1 as usize;
-                let stamp = self.lap[stamp..].first_chunk_mut().expect("a publish holds its stamp");
+                let stamp = self.lap[stamp..].first_chunk_mut().expect("encoded publish lacks its stamp");
                 update_stamp_seq(stamp, self.issued);
                 self.stamped += 1;
                 self.issued += 1;

@@ -132,9 +132,9 @@ impl Server {
         let deadline = Instant::now() + START_TIMEOUT;
         while TcpStream::connect(self.addr).is_err() {
             if let Some(status) = self.child.try_wait()? {
-                bail!("it ended at once: {status}");
+                bail!("server exited during startup: {status}");
             }
-            ensure!(Instant::now() < deadline, "it does not listen after {} s", START_TIMEOUT.as_secs());
+            ensure!(Instant::now() < deadline, "server is not listening after {} s", START_TIMEOUT.as_secs());
             std::thread::sleep(Duration::from_millis(5));
         }
         Ok(())
@@ -149,7 +149,7 @@ impl Server {
     pub fn rss(&self) -> Result<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let line = status.lines().find_map(|l| l.strip_prefix("VmRSS:")).context("no VmRSS")?;
-        let kib: u64 = line.split_whitespace().next().context("an empty VmRSS")?.parse()?;
+        let kib: u64 = line.split_whitespace().next().context("empty VmRSS")?.parse()?;
         Ok(kib * 1024)
     }
 
@@ -163,15 +163,17 @@ impl Server {
         if let Some([primary, _]) = &self.database {
             return Ok(primary.sql("postgres", "SELECT pg_table_size('hubbub.message')").parse()?);
         }
-        let (mut bytes, mut dirs) = (0, vec![self.dir.path().to_owned()]);
+        let mut bytes = 0;
+        let mut dirs = vec![self.dir.path().to_owned()];
         while let Some(dir) = dirs.pop() {
             for entry in std::fs::read_dir(dir)? {
                 let entry = entry?;
                 // The server may delete files concurrently.
                 let Ok(metadata) = entry.metadata() else { continue };
-                match metadata.is_dir() {
-                    true => dirs.push(entry.path()),
-                    false => bytes += metadata.len(),
+                if metadata.is_dir() {
+                    dirs.push(entry.path());
+                } else {
+                    bytes += metadata.len();
                 }
             }
         }
@@ -199,7 +201,8 @@ impl Drop for Server {
 /// Starts a primary and a synchronous replica, which may use both cores.
 fn start_postgres() -> Result<[Postgres; 2]> {
     let mut both = CpuSet::new();
-    [SERVER_CORE, LOAD_CORE].into_iter().for_each(|core| both.set(core));
+    both.set(SERVER_CORE);
+    both.set(LOAD_CORE);
     sched_setaffinity(None, &both)?;
     let primary = Postgres::start(&[]).context("PostgreSQL is not installed")?;
     let replica = primary.replica(&[]);
@@ -216,7 +219,7 @@ pub fn cpu_seconds(pid: &str) -> Result<f64> {
 fn cpu_field_seconds(pid: &str, count: usize) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
     // The command name in parentheses may contain any character. `utime` is field 14.
-    let (_, fields) = stat.rsplit_once(") ").context("/proc/PID/stat is not as expected")?;
+    let (_, fields) = stat.rsplit_once(") ").context("malformed /proc/PID/stat")?;
     let total_ticks = fields.split(' ').skip(11).take(count).map(str::parse::<u64>).sum::<Result<u64, _>>()?;
     Ok(total_ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
@@ -273,7 +276,7 @@ pub fn find(peer: &Peer) -> Result<PathBuf, String> {
         .find(|program| program.is_file())
         .ok_or_else(|| format!("{} is not installed: {}", peer.program, peer.install))
         .and_then(|program| match version(peer, &program) {
-            installed if parse_version(&installed) < peer.min_version => Err(format!("this is {installed}: {}", peer.install)),
+            installed if parse_version(&installed) < peer.min_version => Err(format!("{installed} is too old: {}", peer.install)),
             _ => Ok(program),
         })
 }
@@ -285,8 +288,8 @@ fn build_hub(peer: &Peer) -> Result<PathBuf> {
         return Ok(path.into());
     }
     let exe = std::env::current_exe()?;
-    let release = exe.ancestors().nth(2).context("cargo keeps benchmarks in target/release/deps")?;
-    let target = release.parent().context("cargo keeps benchmarks in target/release/deps")?;
+    let release = exe.ancestors().nth(2).context("benchmark is not in target/release/deps")?;
+    let target = release.parent().context("benchmark is not in target/release/deps")?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)
         .args(["build", "--release", "-p", "hubbub-server", "--manifest-path"])
@@ -294,7 +297,7 @@ fn build_hub(peer: &Peer) -> Result<PathBuf> {
         .arg("--target-dir")
         .arg(target)
         .status()?;
-    ensure!(status.success(), "hubbubd does not build: {}", peer.install);
+    ensure!(status.success(), "failed to build hubbubd: {}", peer.install);
     Ok(target.join("release").join(peer.program))
 }
 

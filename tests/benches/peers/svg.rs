@@ -18,14 +18,14 @@ const CHANNELS: &[(&str, f64)] = &[("chan-10", 1e1), ("chan-1e3", 1e3), ("chan-1
 
 const PANELS: [Panel; 4] = [
     Panel {
-        title: "deliveries a second",
+        title: "deliveries per second",
         x_label: "subscribers",
         points: SUBSCRIBERS,
         value: |m| Some(m.value),
     },
-    Panel { title: "messages a second", x_label: "channels", points: CHANNELS, value: |m| Some(m.value) },
-    Panel { title: "server µs a delivery", x_label: "subscribers", points: SUBSCRIBERS, value: |m| m.cpu_us },
-    Panel { title: "server µs a message", x_label: "channels", points: CHANNELS, value: |m| m.cpu_us },
+    Panel { title: "messages per second", x_label: "channels", points: CHANNELS, value: |m| Some(m.value) },
+    Panel { title: "server µs per delivery", x_label: "subscribers", points: SUBSCRIBERS, value: |m| m.cpu_us },
+    Panel { title: "server µs per message", x_label: "channels", points: CHANNELS, value: |m| m.cpu_us },
 ];
 
 const WIDTH: f64 = 460.0;

@@ -232,8 +232,8 @@ fn corruption_and_reordering_are_detected() {
         };
         assert_eq!(feed_second(&payload(8, b"xxxx")), Ok(1), "{key}");
         assert!(feed_second(&payload(7, b"xxxx")).unwrap_err().contains("out of order"), "{key}");
-        assert!(feed_second(&payload(9, b"xxxy")).unwrap_err().contains("not the payload"), "{key}");
-        assert!(feed_second(b"001 000000000009xxxx").unwrap_err().contains("not the payload"), "{key}");
+        assert!(feed_second(&payload(9, b"xxxy")).unwrap_err().contains("payload mismatch"), "{key}");
+        assert!(feed_second(b"001 000000000009xxxx").unwrap_err().contains("payload mismatch"), "{key}");
     }
 }
 
@@ -282,7 +282,7 @@ fn ratios_compare_with_best_competitor_and_kernel() {
     let ratios = rate.ratios(rate.rows[0], &rate.median("one", peer("hubbub-text")).unwrap());
     assert_eq!((ratios.value_to_best_peer, ratios.value_to_kernel), (Some(2.0), Some(0.5)));
     assert_eq!((ratios.cpu_to_best_peer, ratios.cpu_to_kernel), (Some(4.0), Some(0.5)));
-    assert!(rate.table().contains("/s*"), "the generator was the limit, and the table says so");
+    assert!(rate.table().contains("/s*"), "table does not mark the load generator as the bottleneck");
 
     let time = report(&values, scenario("latency"));
     let ratios = time.ratios(time.rows[0], &time.median("latency-p50", peer("hubbub-text")).unwrap());
@@ -295,9 +295,9 @@ fn medians_and_failures_are_reported() {
     assert_eq!(median(vec![4.0, 1.0]), Some(2.5));
     assert_eq!(median(vec![]), None);
     let mut report = report(&[("nats", 1.0, 1.0)], scenario("one"));
-    report.add(scenario("one"), peer("nats"), Outcome::Failed("it went away".into()));
-    assert!(report.has_failures() && report.table().contains("it went away"));
-    assert!(report.json().unwrap().contains("it went away"));
+    report.add(scenario("one"), peer("nats"), Outcome::Failed("server crashed".into()));
+    assert!(report.has_failures() && report.table().contains("server crashed"));
+    assert!(report.json().unwrap().contains("server crashed"));
 }
 
 #[test]

@@ -19,19 +19,22 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     let output =
         || terminal.wait_for_view(TIMEOUT, |view| Some((view.bytes_written(), view.updates(), view.bursts())));
     let idle_rss = process.rss();
-    let (cpu, before, started) = (process.cpu_time(), output().unwrap_or_default(), Instant::now());
+    let cpu = process.cpu_time();
+    let before = output().unwrap_or_default();
+    let started = Instant::now();
     let flood = Flood::start(hub, options.rate)?;
     std::thread::sleep(WARM_UP);
     let warm_rss = process.rss();
     std::thread::sleep(Duration::from_secs(options.seconds).saturating_sub(started.elapsed()));
-    let (cpu, after, seconds) =
-        (process.cpu_time() - cpu, output().unwrap_or_default(), started.elapsed().as_secs_f64());
+    let cpu = process.cpu_time() - cpu;
+    let after = output().unwrap_or_default();
+    let seconds = started.elapsed().as_secs_f64();
     let final_rss = process.rss();
     let sent = flood.stop()?;
     let marker = sent.last_marker();
     let shown = terminal.wait_for_within(TIMEOUT, |screen| find_text(screen, &marker));
     let lag = sent.ended_at.elapsed();
-    ensure!(terminal.is_running(), "hubbub has ended:\n{}", terminal.framed());
+    ensure!(terminal.is_running(), "hubbub exited:\n{}", terminal.framed());
     shown.with_context(|| format!("the last message {marker} was never shown:\n{}", terminal.framed()))?;
 
     let per_second = |count: u64| count as f64 / seconds;

@@ -16,7 +16,7 @@ impl Baseline {
     pub fn start() -> Result<Baseline> {
         let cat = Terminal::builder().program("sh").args(["-c", "stty raw -echo; echo ready; exec cat"]);
         let cat = cat.size(ROWS, COLUMNS).discard_output().start();
-        cat.wait_for_within(TIMEOUT, |screen| find_text(screen, "ready")).context("cat does not start")?;
+        cat.wait_for_within(TIMEOUT, |screen| find_text(screen, "ready")).context("cat did not start")?;
         Ok(Baseline { cat, samples: 0 })
     }
 
@@ -27,7 +27,7 @@ impl Baseline {
         let marker = &text[4..];
         let started = Instant::now();
         self.cat.type_text(&text);
-        self.cat.wait_for_within(TIMEOUT, |screen| find_text(screen, marker)).context("cat does not answer")?;
+        self.cat.wait_for_within(TIMEOUT, |screen| find_text(screen, marker)).context("cat did not echo its input")?;
         Ok(started.elapsed())
     }
 }

@@ -58,7 +58,7 @@ fn type_keys(
             Some(()) => None,
             None => Some(()),
         };
-        terminal.wait_for_within(TIMEOUT, cleared).with_context(|| failure("the draft stays"))?;
+        terminal.wait_for_within(TIMEOUT, cleared).with_context(|| failure("draft was not cleared"))?;
     }
     Ok(())
 }

@@ -18,7 +18,7 @@ const PAYLOAD_LEN: usize = 100;
 /// Waits until the terminal has subscribed to the channel.
 pub fn wait_subscribed(hub: &Hub) {
     let mut client = hub.client(Encoding::Json);
-    hubbub_tests::wait::until("the terminal to listen", || {
+    hubbub_tests::wait::until("the terminal to subscribe", || {
         let is_subscribed = client.call(&format!("publish {CHANNEL} hello")).json()["subscribers"] != 0;
         is_subscribed.then_some(())
     });
@@ -38,9 +38,9 @@ impl Echo {
     /// Publishes `text` and returns the time at which it was received back.
     pub fn publish(&mut self, text: &str) -> Result<Instant> {
         self.0.send(format!("{{\"op\":\"publish\",\"channel\":\"{CHANNEL}\",\"data\":\"{text}\"}}\n"));
-        let line = self.0.line().context("the hub has closed")?;
+        let line = self.0.line().context("connection closed by the hub")?;
         let arrived = Instant::now();
-        ensure!(line.contains(text), "the hub said {line} and not {text}");
+        ensure!(line.contains(text), "expected {text}, got {line}");
         Ok(arrived)
     }
 }
@@ -73,7 +73,7 @@ impl FloodStats {
 
 impl Flood {
     pub fn start(hub: &Hub, rate: u32) -> Result<Flood> {
-        let stream = TcpStream::connect(hub.addr()).context("the flood cannot connect")?;
+        let stream = TcpStream::connect(hub.addr()).context("flood publisher failed to connect")?;
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let sender = std::thread::spawn(move || send(stream, rate, &stopped));
@@ -84,7 +84,7 @@ impl Flood {
         self.stop.store(true, Ordering::Relaxed);
         match self.sender.take().map(JoinHandle::join) {
             Some(Ok(sent)) => sent,
-            _ => bail!("the flood died"),
+            _ => bail!("flood thread panicked"),
         }
     }
 }
@@ -114,19 +114,19 @@ fn send(mut stream: TcpStream, rate: u32, stopped: &AtomicBool) -> Result<FloodS
             // A publish without an `id` gets no reply on success.
             writeln!(batch, r#"{{"op":"publish","channel":"{CHANNEL}","data":"{text}"}}"#)?;
         }
-        stream.write_all(&batch).context("the hub takes no more")?;
+        stream.write_all(&batch).context("failed to write to the hub")?;
         messages = messages.max(due);
         std::thread::sleep(TICK);
     }
     let ended_at = Instant::now();
     if messages == 0 {
-        bail!("the flood was over before its first message");
+        bail!("flood stopped before its first message");
     }
     // Any response is an error.
     reader.set_nonblocking(true)?;
     let mut response = [0; 512];
     if let Ok(count @ 1..) = reader.read(&mut response) {
-        bail!("the hub said to the flood: {}", String::from_utf8_lossy(&response[..count]));
+        bail!("hub rejected the flood: {}", String::from_utf8_lossy(&response[..count]));
     }
     // Read until EOF, so that the hub has processed every message before the socket is closed.
     reader.set_nonblocking(false)?;

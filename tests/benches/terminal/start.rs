@@ -14,7 +14,7 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
         let terminal = options.terminal(hub);
         terminal
             .wait_for_within(TIMEOUT, |screen| find_text(screen, SERVER).and(find_text(screen, CHANNEL)))
-            .with_context(|| format!("no hub and channel on the screen:\n{}", terminal.framed()))?;
+            .with_context(|| format!("server and channel did not appear:\n{}", terminal.framed()))?;
         table.add("start: from exec to the first whole screen", "ms", millis(started.elapsed()));
     }
     Ok(())

@@ -51,7 +51,7 @@ impl Table {
             if let Some(target) = row.target {
                 let misses = values.iter().filter(|value| **value > target).count();
                 let verdict =
-                    if misses == 0 { "held".into() } else { format!("missed by {misses} of {}", values.len()) };
+                    if misses == 0 { "met".into() } else { format!("missed by {misses} of {}", values.len()) };
                 println!("  at most {target} {}: {verdict}", row.unit);
             }
         }

@@ -52,7 +52,7 @@ impl Allocator {
         let mut blocks = blocks.cycle().skip(std::process::id() as usize % count).take(count);
         let (first, lock) = blocks
             .find_map(|first| Some((first, TcpListener::bind(loopback(first)).ok()?)))
-            .expect("a block of test ports is free");
+            .expect("all test ports are reserved");
 
         self.locks.push(lock);
         self.unused = first + 1..first + BLOCK_SIZE;
@@ -68,8 +68,8 @@ fn loopback(port: u16) -> SocketAddr {
 /// A concurrent `fork` keeps a probe socket open until its `exec`, so the probe must not conflict with the server. It therefore
 /// neither listens nor binds UDP.
 fn is_free(port: u16) -> bool {
-    let probe = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket can be opened");
-    probe.set_reuse_address(true).expect("SO_REUSEADDR can be set");
+    let probe = Socket::new(Domain::IPV4, Type::STREAM, None).expect("failed to open a socket");
+    probe.set_reuse_address(true).expect("failed to set SO_REUSEADDR");
 
     let lists_port =
         |table| std::fs::read_to_string(table).is_ok_and(|text| text.contains(&format!(":{port:04X} ")));
@@ -95,7 +95,7 @@ mod tests {
     fn bound_ports_are_not_free() {
         let (tcp, udp) = (reserve(), reserve());
         let _sockets =
-            (TcpListener::bind(tcp).expect("it is free"), UdpSocket::bind(udp).expect("it is free"));
+            (TcpListener::bind(tcp).expect("reserved port is in use"), UdpSocket::bind(udp).expect("reserved port is in use"));
         assert!(!is_free(tcp.port()) && !is_free(udp.port()));
     }
 }

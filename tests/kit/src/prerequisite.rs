@@ -53,8 +53,8 @@ pub fn program(name: &str) -> Option<Command> {
 
 /// Returns `target/clients`, the directory that `tests/clients/install` installs into.
 pub fn install_dir() -> PathBuf {
-    let test = std::env::current_exe().expect("a running test knows its own path");
-    test.ancestors().nth(3).expect("tests are in target/<profile>/deps").join("clients")
+    let test = std::env::current_exe().expect("failed to locate the test executable");
+    test.ancestors().nth(3).expect("test executable is not in target/<profile>/deps").join("clients")
 }
 
 /// Runs `command` as a probe for [`require`].
@@ -112,7 +112,7 @@ impl Tmpfs {
     /// Fills the free space with one file, and returns its path.
     pub fn fill(&self) -> PathBuf {
         let path = self.0.join("ballast");
-        let mut file = std::fs::File::create(&path).expect("an empty file needs no space");
+        let mut file = std::fs::File::create(&path).expect("failed to create the ballast file");
         let _ = io::copy(&mut io::repeat(0), &mut file);
         path
     }
@@ -136,11 +136,11 @@ mod tests {
             return;
         }
 
-        let name = std::thread::current().name().expect("libtest names its threads").to_owned();
+        let name = std::thread::current().name().expect("test thread has no name").to_owned();
         let run = |ci| {
-            let mut test = Command::new(std::env::current_exe().expect("the test's path"));
+            let mut test = Command::new(std::env::current_exe().expect("failed to locate the test executable"));
             test.args(["--exact", &name]).env(CHILD, "1").env("CI", ci).env_remove("RUST_TEST_NOCAPTURE");
-            test.output().expect("the test starts")
+            test.output().expect("failed to run the test executable")
         };
 
         let local = run("");

@@ -122,10 +122,10 @@ impl Builder {
     /// Starts the program.
     pub fn start(self) -> Terminal {
         let temp_home =
-            self.home.is_none().then(|| tempfile::tempdir().expect("a temporary folder can be made"));
+            self.home.is_none().then(|| tempfile::tempdir().expect("failed to create a temporary directory"));
         let home = match (&self.home, &temp_home) {
             (Some(path), _) => path.clone(),
-            (None, temp) => temp.as_ref().expect("made where no other is given").path().to_owned(),
+            (None, temp) => temp.as_ref().expect("a temporary home exists if none was set").path().to_owned(),
         };
         let program = self.program.unwrap_or_else(binaries::hubbub);
         let mut command = CommandBuilder::new(&program);
@@ -143,19 +143,19 @@ impl Builder {
         }
         let pair = native_pty_system()
             .openpty(pty_size(self.rows, self.columns))
-            .unwrap_or_else(|e| panic!("no pseudo-terminal: {e}"));
+            .unwrap_or_else(|e| panic!("failed to open a pseudo-terminal: {e}"));
         let child = pair
             .slave
             .spawn_command(command)
-            .unwrap_or_else(|e| panic!("starting {}: {e}", program.display()));
+            .unwrap_or_else(|e| panic!("failed to start {}: {e}", program.display()));
         // The reader gets EOF only after every handle to this side is closed.
         drop(pair.slave);
-        let output = pair.master.try_clone_reader().unwrap_or_else(|e| panic!("no way to read: {e}"));
-        let input = pair.master.take_writer().unwrap_or_else(|e| panic!("no way to write: {e}"));
+        let output = pair.master.try_clone_reader().unwrap_or_else(|e| panic!("failed to clone the PTY reader: {e}"));
+        let input = pair.master.take_writer().unwrap_or_else(|e| panic!("failed to take the PTY writer: {e}"));
         let input = Arc::new(Mutex::new(input));
         let shared = Arc::new(Shared::new(self.rows, self.columns, self.record_output, self.light_background));
         shared.spawn_threads(output, input.clone());
-        let pid = child.process_id().expect("a program that was just started has a number");
+        let pid = child.process_id().expect("child has no process ID");
         Terminal {
             shared,
             input,

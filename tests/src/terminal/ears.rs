@@ -80,7 +80,9 @@ impl Callbacks for Xterm {
             }
             (Some(b'?'), None, 'h' | 'l') => {
                 // `vt100` passes on the whole sequence if any of its modes is unknown.
-                params.iter().flat_map(|p| p.first()).for_each(|mode| self.set_mode(*mode, final_byte == 'h'));
+                for mode in params.iter().filter_map(|p| p.first()) {
+                    self.set_mode(*mode, final_byte == 'h');
+                }
             }
             (Some(b'>'), None, 'u') => self.keyboard += 1,
             (Some(b'<'), None, 'u') => {
@@ -115,7 +117,9 @@ impl Callbacks for Xterm {
 
 /// Decodes Base64. Returns `None` if the input is invalid or the result is not UTF-8.
 fn decode_base64(data: &[u8]) -> Option<String> {
-    let (mut bytes, mut bits, mut bit_count) = (Vec::new(), 0u32, 0u32);
+    let mut bytes = Vec::new();
+    let mut bits = 0u32;
+    let mut bit_count = 0u32;
     for byte in data.iter().filter(|byte| **byte != b'=') {
         let value = match byte {
             b'A'..=b'Z' => byte - b'A',

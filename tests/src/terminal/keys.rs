@@ -29,7 +29,8 @@ const SINGLE_BYTE_KEYS: &[(&str, char)] =
 /// Returns `None` if the key is unknown or has no distinct encoding. For example, `ctrl-enter` is
 /// indistinguishable from `enter`.
 pub fn encode(key: &str) -> Option<String> {
-    let (mut name, mut shift, mut alt, mut ctrl) = (key, false, false, false);
+    let mut name = key;
+    let (mut shift, mut alt, mut ctrl) = (false, false, false);
     loop {
         let (flag, rest) = match name.split_once('-') {
             Some(("shift", rest)) => (&mut shift, rest),

@@ -68,7 +68,7 @@ impl Terminal {
     /// `alt-` combination.
     #[track_caller]
     pub fn press(&self, key: &str) {
-        let Some(bytes) = keys::encode(key) else { panic!("a terminal has no key {key:?}") };
+        let Some(bytes) = keys::encode(key) else { panic!("unknown key {key:?}") };
         self.type_text(&bytes);
     }
 
@@ -140,7 +140,7 @@ impl Terminal {
     /// Waits until no line contains `text`.
     #[track_caller]
     pub fn wait_until_absent(&self, text: &str) {
-        self.wait_for(&format!("{text:?} to go"), |screen| {
+        self.wait_for(&format!("{text:?} to disappear"), |screen| {
             (!screen::lines(screen).iter().any(|line| line.contains(text))).then_some(())
         });
     }
@@ -201,7 +201,7 @@ impl Terminal {
     pub fn cell(&self, row: u16, column: u16) -> vt100::Cell {
         match self.with_screen(|screen| screen.cell(row, column).cloned()) {
             Some(cell) => cell,
-            None => panic!("there is no cell at row {row}, column {column}"),
+            None => panic!("no cell at row {row}, column {column}"),
         }
     }
 
@@ -243,7 +243,7 @@ impl Terminal {
     /// Returns the names of the termios local flags, which include `ICANON` and `ECHO` outside raw
     /// mode.
     pub fn local_flags(&self) -> String {
-        let termios = lock(&self.master).get_termios().expect("a pseudo-terminal has a line discipline");
+        let termios = lock(&self.master).get_termios().expect("failed to read termios");
         format!("{:?}", termios.local_flags)
     }
 
@@ -283,15 +283,15 @@ impl Terminal {
     #[track_caller]
     pub fn exit_code(&self) -> u32 {
         let status =
-            wait::within(wait::DEFAULT_TIMEOUT, || lock(&self.child).try_wait().expect("a child can be waited for"));
-        let Some(status) = status else { panic!("the program has not ended:\n{}", self.framed()) };
+            wait::within(wait::DEFAULT_TIMEOUT, || lock(&self.child).try_wait().expect("failed to poll the program"));
+        let Some(status) = status else { panic!("program did not exit:\n{}", self.framed()) };
         self.shared.wait_for(wait::DEFAULT_TIMEOUT, |view| view.is_closed().then_some(()));
         status.exit_code()
     }
 
     /// Returns `true` if the program has not exited.
     pub fn is_running(&self) -> bool {
-        lock(&self.child).try_wait().expect("a child can be waited for").is_none()
+        lock(&self.child).try_wait().expect("failed to poll the program").is_none()
     }
 
     /// Renders the screen with a border, for failure messages.

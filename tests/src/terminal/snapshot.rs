@@ -18,7 +18,7 @@ pub fn assert_screen(terminal: &Terminal, name: &str) {
         [env!("CARGO_MANIFEST_DIR"), "tests", "terminal", "screens", &format!("{name}.txt")].iter().collect();
     if std::env::var_os(UPDATE_VAR).is_some_and(|value| value != "0") {
         terminal.wait_until_idle(SETTLE_TIME);
-        std::fs::create_dir_all(path.parent().expect("a file is in a folder"))
+        std::fs::create_dir_all(path.parent().expect("snapshot path has no parent"))
             .and_then(|()| std::fs::write(&path, normalize(&terminal.screen())))
             .unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         return;
@@ -44,8 +44,7 @@ fn diff(name: &str, expected: &str, actual: &str) -> String {
         lines.iter().enumerate().map(|(row, line)| format!("{}|{line}\n", mark(row))).collect()
     };
     format!(
-        "the screen is not {name}.txt; if the new one is right, run with {UPDATE_VAR}=1\n\
-         --- kept\n{}--- now\n{}---",
+        "screen does not match {name}.txt; to accept it, run with {UPDATE_VAR}=1\n--- expected\n{}--- actual\n{}---",
         marked(&expected, &actual),
         marked(&actual, &expected)
     )
@@ -58,6 +57,6 @@ mod tests {
     #[test]
     fn differing_lines_are_marked_in_both_screens() {
         let text = diff("x", "same\nold\n", "same\nnew\nmore\n");
-        assert!(text.contains("--- kept\n |same\n>|old\n--- now\n |same\n>|new\n>|more\n"), "{text}");
+        assert!(text.contains("--- expected\n |same\n>|old\n--- actual\n |same\n>|new\n>|more\n"), "{text}");
     }
 }

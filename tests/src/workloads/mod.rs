@@ -108,7 +108,7 @@ impl Workload {
         let hub = Hub::with(["--max-clients", "6000", "--nats", "127.0.0.1:0"]);
         let mut worst = None;
         (self.run)(&hub, &mut |operation| worst = Some(ping_during(&hub, clock, operation)));
-        worst.expect("every workload has a measured part")
+        worst.expect("workload did not call `measure`")
     }
 }
 
@@ -141,7 +141,7 @@ fn ping_during(hub: &Hub, clock: Clock, operation: &mut dyn FnMut()) -> [Duratio
         operation();
         bystanders.map(|(running, thread)| {
             drop(running);
-            thread.join().expect("the bystander stays connected")
+            thread.join().expect("bystander failed")
         })
     })
 }
@@ -149,7 +149,7 @@ fn ping_during(hub: &Hub, clock: Clock, operation: &mut dyn FnMut()) -> [Duratio
 /// Discards the input of `sockets` in the background until all are closed.
 fn drain(mut sockets: Vec<Socket>) {
     for socket in &sockets {
-        socket.stream().set_nonblocking(true).expect("the socket is open");
+        socket.stream().set_nonblocking(true).expect("failed to set non-blocking mode");
     }
     thread::spawn(move || {
         let mut buffer = vec![0; 4 << 20];

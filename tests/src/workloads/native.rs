@@ -54,12 +54,11 @@ fn renames(hub: &Hub, measure: Measure<'_>) {
     let mut client = hub.client(Encoding::Json);
     let channels: Vec<String> = (0..500).map(|n| format!("{}.n{n}", ["a"; 9].join("."))).collect();
     client.call_json(json!({"op": "subscribe", "channels": channels})).ok();
-    let patterns: Vec<String> = covering_patterns(511)
+    let mut patterns: Vec<String> = covering_patterns(511)
         .into_iter()
         .take(500)
-        .map(|p| format!("{}.*", p.rsplit_once('.').expect("ten tokens").0))
+        .map(|p| format!("{}.*", p.rsplit_once('.').expect("pattern has several tokens").0))
         .collect();
-    let mut patterns = patterns;
     patterns.sort();
     patterns.dedup();
     client.call_json(json!({"op": "subscribe", "channels": patterns})).ok();
@@ -72,15 +71,23 @@ fn renames(hub: &Hub, measure: Measure<'_>) {
 
 fn channels(hub: &Hub, measure: Measure<'_>) {
     let mut clients = connect_clients(hub, 4_000);
-    clients.iter_mut().for_each(|client| client.send("subscribe >"));
-    clients.iter_mut().for_each(|client| drop(client.reply("subscribe")));
+    for client in &mut clients {
+        client.send("subscribe >");
+    }
+    for client in &mut clients {
+        client.reply("subscribe");
+    }
     for client in clients.iter_mut().take(11) {
         let names: Vec<String> =
             (0..990).map(|n| format!("channel.{}.{n}", client.whoami("client_id"))).collect();
         client.call_json(json!({"op": "subscribe", "channels": names})).ok();
     }
     let mut requester = hub.client(Encoding::Json);
-    measure(&mut || (0..5).for_each(|_| drop(requester.call("channels"))));
+    measure(&mut || {
+        for _ in 0..5 {
+            requester.call("channels");
+        }
+    });
 }
 
 fn patterns(hub: &Hub, measure: Measure<'_>) {
@@ -106,16 +113,26 @@ fn services(hub: &Hub, measure: Measure<'_>) {
             (0..100).map(|n| format!("{{\"op\":\"serve\",\"service\":\"s{c}.{n}\"}}\n")).collect();
         client.socket().send(registrations);
     }
-    clients.iter_mut().for_each(|client| drop(client.call("ping")));
+    for client in &mut clients {
+        client.call("ping");
+    }
     let mut requester = hub.client(Encoding::Json);
-    measure(&mut || (0..5).for_each(|_| drop(requester.call("services"))));
+    measure(&mut || {
+        for _ in 0..5 {
+            requester.call("services");
+        }
+    });
 }
 
 fn closed_clients(hub: &Hub, measure: Measure<'_>) {
     for _ in 0..10 {
         let mut sockets: Vec<Socket> = (0..1_000).map(|_| hub.socket()).collect();
-        sockets.iter_mut().for_each(|socket| socket.send("close\n"));
-        sockets.iter_mut().for_each(|socket| drop(socket.read_to_end()));
+        for socket in &mut sockets {
+            socket.send("close\n");
+        }
+        for socket in &mut sockets {
+            socket.read_to_end();
+        }
     }
     let mut requester = hub.client(Encoding::Json);
     measure(&mut || {
@@ -156,7 +173,7 @@ fn provider_disconnect(hub: &Hub, measure: Measure<'_>) {
         requester.socket().send(request.repeat(40_000));
     }
     // Discard the requests, so that the provider is not closed as a slow consumer.
-    let mut stream = provider.socket().stream().try_clone().expect("the socket is open");
+    let mut stream = provider.socket().stream().try_clone().expect("failed to clone the socket");
     std::thread::spawn(move || std::io::copy(&mut stream, &mut std::io::sink()));
     for requester in &mut requesters {
         requester.send("ping");
@@ -164,8 +181,8 @@ fn provider_disconnect(hub: &Hub, measure: Measure<'_>) {
         while requester.reply("ping").lines() != ["ok pong"] {}
     }
     measure(&mut || {
-        provider.socket().stream().shutdown(std::net::Shutdown::Both).expect("the socket is open");
-        wait::until("all requests to end", || (hub.stat("requests_open") == 0).then_some(()));
+        provider.socket().stream().shutdown(std::net::Shutdown::Both).expect("failed to shut down the socket");
+        wait::until("all requests to complete", || (hub.stat("requests_open") == 0).then_some(()));
     });
 }
 
@@ -183,7 +200,11 @@ fn bulk(hub: &Hub, measure: Measure<'_>) {
     add_subscribers(hub, 1_000, |_| "{\"op\":\"subscribe\",\"channel\":\"wide\",\"id\":1}\n".into());
     let mut publisher = hub.client(Encoding::Json);
     let payload = "x".repeat(1_000_000);
-    measure(&mut || (0..5).for_each(|_| drop(publisher.call(&format!("publish wide {payload}")))));
+    measure(&mut || {
+        for _ in 0..5 {
+            publisher.call(&format!("publish wide {payload}"));
+        }
+    });
 }
 
 fn escapes(hub: &Hub, measure: Measure<'_>) {
@@ -226,9 +247,13 @@ fn subscribe_and_disconnect(hub: &Hub, measure: Measure<'_>) {
             let names: Vec<String> = (0..1_000).map(|n| format!("*.c{c}.*.{n}.>")).collect();
             client.send_json(json!({"op": "subscribe", "channels": names}));
         }
-        clients.iter_mut().for_each(|client| drop(client.reply("subscribe")));
-        clients.iter_mut().for_each(|client| client.send("close"));
-        wait::until("all to be gone", || (hub.stat("patterns") == 0).then_some(()));
+        for client in &mut clients {
+            client.reply("subscribe");
+        }
+        for client in &mut clients {
+            client.send("close");
+        }
+        wait::until("all subscriptions to be removed", || (hub.stat("patterns") == 0).then_some(()));
     });
 }
 

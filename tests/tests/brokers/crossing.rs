@@ -83,7 +83,7 @@ fn binary_payload_is_stored_and_forwarded_unchanged(disk: &Storage) {
     let stored = || {
         disk.sql("SELECT length(payload), length(payload_bytes) FROM message WHERE headers LIKE '%base64%'")
     };
-    wait::until("both to be stored", || (stored() == ["0|60000"; 2]).then_some(()));
+    wait::until("both messages to be stored", || (stored() == ["0|60000"; 2]).then_some(()));
 }
 
 #[test]

@@ -42,14 +42,18 @@ fn will_precedes_new_messages_after_session_takeover() {
 fn retained_messages_may_exceed_queue_limit() {
     let (hub, payload) = (Hub::start(), "x".repeat(4_000));
     let mut writer = Connect::default().connect(&hub);
-    (0..3_000).for_each(|n| {
-        writer.socket.send(packet(0x33, &[&text(&format!("a/{n:04}")), &[0, 1, 0], payload.as_bytes()]))
-    });
-    (0..3_000).for_each(|_| drop(writer.expect(0x40)));
+    for n in 0..3_000 {
+        writer.socket.send(packet(0x33, &[&text(&format!("a/{n:04}")), &[0, 1, 0], payload.as_bytes()]));
+    }
+    for _ in 0..3_000 {
+        writer.expect(0x40);
+    }
     for qos in [0, 1] {
         let mut reader = Connect::default().connect(&hub);
         reader.subscribe("#", qos);
-        (0..3_000).for_each(|n| assert_eq!(reader.receive_and_ack(), format!("a/{n:04} {payload}")));
+        for n in 0..3_000 {
+            assert_eq!(reader.receive_and_ack(), format!("a/{n:04} {payload}"));
+        }
         reader.assert_no_packets();
     }
 }
@@ -229,7 +233,9 @@ fn pubacks_stay_ordered_across_durable_and_ordinary_channels() {
     let mut writer = Connect::default().connect(&hub);
     let publish = |n: u8| packet(0x32, &[&text(["kept", "recent"][usize::from(n % 2)]), &[0, n, 0], b"x"]);
     writer.socket.send((1..=100).flat_map(publish).collect::<Vec<u8>>());
-    (1..=100).for_each(|n| assert_eq!(writer.expect(0x40)[1], n));
+    for n in 1..=100 {
+        assert_eq!(writer.expect(0x40)[1], n);
+    }
     assert_eq!(hub.client(Encoding::Text).call("history kept").rows().len(), 50);
 }
 
@@ -247,8 +253,9 @@ fn websocket_frames_may_split_packets_anywhere() {
     .concat();
     for length in [1, 5, packets.len()] {
         let mut socket = hub.stream("/mqtt", &UPGRADE);
-        packets.chunks(length)
-            .for_each(|part| socket.send([&[0x82, 0x80 | part.len() as u8, 0, 0, 0, 0], part].concat()));
+        for chunk in packets.chunks(length) {
+            socket.send([&[0x82, 0x80 | chunk.len() as u8, 0, 0, 0, 0], chunk].concat());
+        }
         let expected = [b"\x82\x04\x20\x02\0\0\x82\x05\x90\x03\0\x01\0\x82\x07", &message[..]].concat();
         assert_eq!(socket.bytes(expected.len()), expected);
     }

@@ -50,7 +50,7 @@ fn info_announces_new_servers_and_shutdown() {
     assert_eq!(client.info["connect_urls"], json!([other.port("nats")]));
     assert!(
         !client.socket.read_lines_to_end().concat().contains("-ERR"),
-        "libraries do not come back after an error"
+        "client libraries do not reconnect after -ERR"
     );
 }
 

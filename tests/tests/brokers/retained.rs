@@ -16,9 +16,13 @@ fn assert_consecutive_values(writer: &Hub, reader: &Hub, expiry_s: u8) {
     writer.publish("counter", "0", true);
     let is_stopped = is_done.clone();
     let publisher = std::thread::spawn(move || {
-        for first in (1..).step_by(4).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
-            (first..first + 4).for_each(|n: u32| writer.start_publish("counter", &n.to_string(), true));
-            (0..4).for_each(|_| assert!(writer.puback() < 0x80));
+        for first in (1_u32..).step_by(4).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
+            for n in first..first + 4 {
+                writer.start_publish("counter", &n.to_string(), true);
+            }
+            for _ in 0..4 {
+                assert!(writer.puback() < 0x80);
+            }
         }
     });
 

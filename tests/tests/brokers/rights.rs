@@ -165,7 +165,9 @@ fn restricted_shared_wildcard_does_not_starve_other_members() {
     shared.sort();
     assert_eq!(shared, ["team/a x", "team/b x"]);
     assert_eq!(narrow.receive_and_ack(), "team/a x");
-    [first, second, narrow].iter_mut().for_each(|member| member.assert_no_packets());
+    for member in [&mut first, &mut second, &mut narrow] {
+        member.assert_no_packets();
+    }
 }
 
 #[test]
@@ -180,7 +182,7 @@ fn offline_session_queues_only_permitted_messages() {
     client.disconnect();
 
     let mut root = Connect { token: &hub.token(), ..Connect::default() }.connect(&hub);
-    assert_eq!(root.publish("secret/a", "x", false), 0x10, "nobody has queued it");
+    assert_eq!(root.publish("secret/a", "x", false), 0x10, "no session should have queued the message");
     for topic in ["secret", "secret/kept", "team/kept", "team/a"] {
         root.publish(topic, "x", false);
     }

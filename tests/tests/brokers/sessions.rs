@@ -144,7 +144,7 @@ fn session_keeps_first_ten_thousand_messages() {
     writer.call("quiet on").ok();
     writer.socket().send((0..10_100).map(|n| format!("publish a {n}\n")).collect::<String>());
     writer.call("ping").ok();
-    hub.wait_for_log("the queue of an MQTT session is full");
+    hub.wait_for_log("MQTT session queue is full; dropping new messages");
     let mut app = APP.connect(&hub);
     for n in 0..10_000 {
         assert_eq!(app.receive_and_ack(), format!("a {n}"));

@@ -32,7 +32,7 @@ fn receive_unacked(member: &mut Mqtt) -> String {
 /// Waits until `count` redeliveries have failed an attempt and been rescheduled.
 fn wait_postponed(disk: &Storage, count: usize) {
     let select = "SELECT count(*) FROM job WHERE attempts > 0 AND NOT is_leased";
-    wait::until("the jobs are postponed", || (disk.sql(select) == [count.to_string()]).then_some(()));
+    wait::until("the jobs to be postponed", || (disk.sql(select) == [count.to_string()]).then_some(()));
 }
 
 fn queue_of_ended_session_moves_to_another_member(disk: &Storage) {
@@ -89,7 +89,9 @@ fn eligible_messages_are_redelivered_only_to_remote_member() {
     third.assert_no_packets();
     third.socket.send(packet(0x40, &[&first.packet_id]));
     assert_eq!([first.text, receive_unacked(&mut third)], ["jobs/a begun", "jobs/a waiting"]);
-    (0..4).for_each(|_| drop(watcher.receive_and_ack()));
+    for _ in 0..4 {
+        watcher.receive_and_ack();
+    }
     watcher.assert_no_packets();
 }
 
@@ -125,14 +127,14 @@ fn only_poison_message_is_dropped_after_max_attempts() {
     let one_at_a_time = Connect { properties: &[0x21, 0, 1], ..Connect::default() };
     let (mut member, mut writer) = (join(&hub, one_at_a_time, JOBS), Connect::default().connect(&hub));
     writer.publish("jobs/a", "poison", false);
-    writer.publish("jobs/a", "sound", false);
+    writer.publish("jobs/a", "valid", false);
     for _ in 0..hubbub_shared::limits::MAX_SHARED_ATTEMPTS {
         assert_eq!(receive_unacked(&mut member), "jobs/a poison");
         // Otherwise the second message may go to the next member directly.
-        wait::until("the queue is empty", || (disk.sql("SELECT count(*) FROM job") == ["0"]).then_some(()));
+        wait::until("the queue to drain", || (disk.sql("SELECT count(*) FROM job") == ["0"]).then_some(()));
         member = join(&hub, one_at_a_time, JOBS);
     }
-    assert_eq!(receive_unacked(&mut member), "jobs/a sound");
+    assert_eq!(receive_unacked(&mut member), "jobs/a valid");
     hub.wait_for_log(DROPPED);
 }
 
@@ -146,7 +148,7 @@ fn redeliveries_wait_for_missing_server_and_count_toward_quota(disk: &Storage) {
     cluster.wait_joined();
     cluster.kill(1);
     let hub = cluster.hub(0);
-    wait::until("the link is lost", || {
+    wait::until("the link to be lost", || {
         let view = view(&mut hub.operator());
         (!view.missing.is_empty() || view.alive.len() == 1).then_some(())
     });
@@ -168,7 +170,7 @@ fn redeliveries_wait_for_missing_server_and_count_toward_quota(disk: &Storage) {
     hub.operator().call("delete jobs.deleted").ok();
     let mut members = ["$share/g/stored", JOBS].map(|filter| join(hub, Connect::default(), filter));
     assert_eq!(members.each_mut().map(receive_unacked), ["stored x", "jobs/a x"]);
-    wait::until("nothing is charged", || quota_usage().is_empty().then_some(()));
+    wait::until("the quota to be released", || quota_usage().is_empty().then_some(()));
 }
 
 fn redeliveries_over_quota_are_dropped(disk: &Storage) {

@@ -58,7 +58,7 @@ fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) 
         }
         let mut admin = cluster.hub(0).operator();
         let is_mqtt = |client: &serde_json::Value| client["encoding"] == "mqtt";
-        wait::until("it to leave", || {
+        wait::until("the MQTT client to disconnect", || {
             (!admin.call("clients").json()["clients"].as_array()?.iter().any(is_mqtt)).then_some(())
         });
         let headers = serde_json::json!({"mqtt-qos": "1"});
@@ -243,7 +243,8 @@ async fn run_async_nats_client(certificate: String, url: String, report: impl Fn
     let stats: async_nats::service::Stats = serde_json::from_slice(&call("$SRV.STATS.upper").await).unwrap();
     let info: async_nats::service::Info = serde_json::from_slice(&call("$SRV.INFO.upper").await).unwrap();
     assert_eq!((stats.endpoints[0].requests, &*info.endpoints[0].subject), (1, "upper"));
-    ["call", "kill"].into_iter().for_each(&report);
+    report("call");
+    report("kill");
     while events.next().await != Some(Event::Connected) {}
     call("upper").await;
     report("moved");

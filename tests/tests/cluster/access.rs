@@ -7,12 +7,11 @@ use hubbub_tests::{wait, Client, Cluster, Encoding};
 fn login_with_new_token(cluster: &Cluster, index: usize, account: &str) -> (Client, String) {
     let created = cluster.hub(0).operator().call(&format!("token create {account}"));
     let field = |key: &str| created.json()[key].as_str().unwrap().to_owned();
-    let (login, mut client) = (format!("login {}", field("token")), cluster.client(index, Encoding::Json));
-    wait::until("the token to be known", || {
-        client.call(&login).lines()[0].starts_with("ok").then_some(()).or_else(|| {
-            client = cluster.client(index, Encoding::Json);
-            None
-        })
+    let login = format!("login {}", field("token"));
+    let client = wait::until("the token to be accepted", || {
+        let mut client = cluster.client(index, Encoding::Json);
+        let is_accepted = client.call(&login).lines()[0].starts_with("ok");
+        is_accepted.then_some(client)
     });
     (client, field("id"))
 }

@@ -43,7 +43,7 @@ fn direct_message_finds_recipient_on_any_server(encoding: Encoding) {
         client.assert_no_events();
     }
     drop(bob);
-    wait::until("the others to know that bob is gone", || {
+    wait::until("bob's disconnect to propagate", || {
         (ann.call("whois bob").lines()[0].starts_with("error no-such-client")).then_some(())
     });
 }
@@ -55,7 +55,7 @@ fn direct_message_reaches_all_connections_of_recipient(encoding: Encoding) {
     for name in ["ann@beta", "ann@gamma"] {
         wait_resolvable(&cluster, name);
     }
-    wait::until("all of her connections to be known", || {
+    wait::until("all of ann's connections to be listed", || {
         bob.call("whois ann").lines().join(" ").contains("connections").then_some(())
     });
     for to in ["ann", "ann@beta", "ann@gamma"] {
@@ -73,11 +73,15 @@ fn direct_message_reaches_all_connections_of_recipient(encoding: Encoding) {
             assert_eq!(reply.json()["delivered_to"].as_array().map(Vec::len), Some(3));
             command["repeat"] = json!(true);
         }
-        anns.iter_mut().for_each(|ann| assert_eq!(ann.event().get("data"), 1));
+        for ann in &mut anns {
+            assert_eq!(ann.event().get("data"), 1);
+        }
         let whois = bob.call("whois ann@beta");
         assert_eq!((&whois.json()["server"], &whois.json()["connections"]), (&json!("beta"), &json!(3)));
     }
-    anns.iter_mut().for_each(|ann| ann.assert_no_events());
+    for ann in &mut anns {
+        ann.assert_no_events();
+    }
 }
 
 fn welcome_is_shown_once_across_servers(encoding: Encoding) {
@@ -136,7 +140,9 @@ fn normalized_rows(reply: &Value, key: &str) -> Vec<Value> {
     let mut rows = reply[key].as_array().unwrap_or_else(|| panic!("no {key} in {reply}")).clone();
     for row in &mut rows {
         let row = row.as_object_mut().unwrap();
-        ["duration_s", "p50_us", "p99_us"].iter().for_each(|key| drop(row.remove(*key)));
+        for field in ["duration_s", "p50_us", "p99_us"] {
+            row.remove(field);
+        }
     }
     // The harness's own anonymous connections may still be closing.
     rows.retain(|row| !row["name"].as_str().is_some_and(|name| name.starts_with("anon-")));
@@ -208,7 +214,7 @@ fn every_server_returns_same_results() {
         assert_eq!(observer.call("topic chat").json()["set_by"], "eve");
         assert_eq!(observer.call("topic plans").json()["topic"], "what is to be done");
         let local = observer.call_json(json!({"op": "clients", "scope": "server"}));
-        assert_eq!(normalized_rows(local.json(), "clients").len(), 2, "one asker and one other");
+        assert_eq!(normalized_rows(local.json(), "clients").len(), 2, "expected the observer and one other client");
     }
 }
 
@@ -258,7 +264,7 @@ fn pipelined_commands_get_complete_replies_in_order() {
             } else if line.starts_with("  ") {
                 rows += 1;
             } else {
-                assert!(line.ends_with(": hi"), "its own message, and nothing else: {lines:#?}");
+                assert!(line.ends_with(": hi"), "the only event should be the client's own message: {lines:#?}");
             }
         }
         let (statuses, rows): (Vec<&str>, Vec<usize>) = replies.into_iter().unzip();

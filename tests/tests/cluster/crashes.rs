@@ -34,12 +34,12 @@ fn expect_lost_events(watcher: &mut Client, server: &str, clients: &[&str]) {
         match event.get("channel").as_str().unwrap() {
             "$sys.server.down" => {
                 assert_eq!(data["name"], server);
-                assert!(!std::mem::replace(&mut is_down, true), "told twice that {server} is down");
+                assert!(!std::mem::replace(&mut is_down, true), "duplicate down event for {server}");
             }
             "$sys.client.closed" if data["reason"] == "server-lost" => {
                 let name = data["name"].as_str().unwrap();
                 assert_eq!(data["server"], server);
-                assert!(pending.remove(name), "told twice, or of a stranger: {data}");
+                assert!(pending.remove(name), "duplicate event or unexpected client: {data}");
             }
             "$sys.client.closed" => {} // the harness's polling connections
             other => panic!("{other}: {data}"),
@@ -70,10 +70,10 @@ fn crash_is_reported_once_and_clients_fail_over() {
     let killed = Instant::now();
     let (reconnected_at, server) = lib.wait_reconnected();
     let downtime = reconnected_at - killed;
-    report_time("the library's client is back after", downtime);
+    report_time("library client reconnect", downtime);
     assert_ne!(server, "alpha");
     sub.wait_for_stderr("connected to ");
-    report_time("hubbub sub is back after", killed.elapsed());
+    report_time("hubbub sub reconnect", killed.elapsed());
     for watcher in &mut watchers {
         expect_lost_events(watcher, "alpha", &["lib", "sub", "kim", "lou"]);
     }
@@ -81,7 +81,7 @@ fn crash_is_reported_once_and_clients_fail_over() {
     assert_eq!(lines.find(|line| !line.starts_with(b"* welcome to ")), None);
 
     let mut bob = cluster.named(1, Encoding::Json, "bob");
-    assert_eq!(bob.call("publish room hello").json()["subscribers"], 2, "both are subscribed again");
+    assert_eq!(bob.call("publish room hello").json()["subscribers"], 2, "both clients should have resubscribed");
     assert_eq!(sub.expect_line(), "[room] bob: hello");
     let expect_message = |expected: &str| loop {
         if let (_, Delivery::Message(message)) = deliveries.next() {
@@ -105,10 +105,12 @@ fn crash_is_reported_once_and_clients_fail_over() {
             wait_resolvable(&cluster, "ann@alpha");
             wait_client_count(&mut watchers, "alpha", 1);
             cluster.kill(0);
-            watchers.iter_mut().for_each(|watcher| expect_lost_events(watcher, "alpha", &["ann"]));
+            for watcher in &mut watchers {
+                expect_lost_events(watcher, "alpha", &["ann"]);
+            }
             cluster.restart_in_place(0);
         }
-        report_time("the restarted server belongs to the hub after", cluster.wait_joined_within(wait::DEFAULT_TIMEOUT));
+        report_time("rejoin after restart", cluster.wait_joined_within(wait::DEFAULT_TIMEOUT));
         for watcher in &mut watchers {
             let events = watcher.drain_events();
             let servers: Vec<_> = events
@@ -152,7 +154,7 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
     let stopped = Instant::now();
     let reply = requester.call("clients");
     let elapsed = stopped.elapsed();
-    report_time("the list without a server that hangs came after", elapsed);
+    report_time("client list with a suspended server", elapsed);
     assert_eq!(missing(&reply.json()["missing"]), ["gamma"]);
     let listed = reply.json()["clients"].as_array().unwrap();
     assert!(listed.iter().any(|client| client["name"] == "ann") && listed.iter().any(|client| client["name"] == "bob"));
@@ -172,7 +174,7 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
         std::thread::sleep(Duration::from_millis(20)); // publish interval
     }
     cluster.resume(2);
-    report_time("views agree again after", cluster.wait_joined_within(wait::DEFAULT_TIMEOUT));
+    report_time("convergence after resuming", cluster.wait_joined_within(wait::DEFAULT_TIMEOUT));
 
     // Messages flow between all servers again, without duplicates.
     wait::until("messages to flow again", || {
@@ -191,7 +193,7 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
         }
     }
     if !expect_dead {
-        assert_eq!(trackers[2].missed, 0, "what was said meanwhile is heard later");
+        assert_eq!(trackers[2].missed, 0, "messages published during the suspension must not be lost");
     }
     for hub in cluster.hubs() {
         let reply = hub.client(Encoding::Json).call("clients");
@@ -201,23 +203,23 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
         }
     }
     let server_events: Vec<String> = crate::sys_events(&mut watcher);
-    match expect_dead {
-        false => assert_eq!(server_events, [""; 0], "nobody was given up"),
-        true => assert_eq!(server_events, ["$sys.server.down gamma", "$sys.server.joined gamma"]),
+    if expect_dead {
+        assert_eq!(server_events, ["$sys.server.down gamma", "$sys.server.joined gamma"]);
+    } else {
+        assert_eq!(server_events, [""; 0], "no server should have been declared dead");
     }
     let mut carl_events = client_watcher.drain_events();
     carl_events.retain(|event| event.is_message() && event.get("data")["name"] == "carl");
     let carl_events: Vec<_> = carl_events.iter().map(|event| (event.get("channel"), &event.get("data")["reason"])).collect();
-    match expect_dead {
-        false => assert!(carl_events.is_empty(), "{carl_events:?}"),
-        true => {
-            let lost = (&json!("$sys.client.closed"), &json!("server-lost"));
-            assert_eq!(carl_events, [lost, (&json!("$sys.client.opened"), &Value::Null)]);
-        }
+    if expect_dead {
+        let lost = (&json!("$sys.client.closed"), &json!("server-lost"));
+        assert_eq!(carl_events, [lost, (&json!("$sys.client.opened"), &Value::Null)]);
+    } else {
+        assert!(carl_events.is_empty(), "{carl_events:?}");
     }
     for index in [0, 1] {
         let log = cluster.hub(index).log();
-        assert!(!log.contains("declared this server dead"), "only gamma was:\n{log}");
+        assert!(!log.contains("declared this server dead"), "only gamma may be declared dead:\n{log}");
     }
     assert_eq!(view(&mut requester).alive, NAMES[..3]);
 }

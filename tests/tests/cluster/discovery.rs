@@ -7,13 +7,13 @@ use hubbub_tests::{hub, port, Cluster, Encoding, ClosedPort};
 
 fn check_zero_config_discovery(count: usize) {
     let cluster = Cluster::start(count);
-    report_time(&format!("{count} servers are one hub after"), cluster.wait_joined_within(DEFAULT_TIMEOUT));
+    report_time(&format!("discovery of {count} servers"), cluster.wait_joined_within(DEFAULT_TIMEOUT));
     for (index, hub) in cluster.hubs().iter().enumerate() {
         let mut client = hub.client(Encoding::Json);
         let servers = client.call("servers").json()["servers"].clone();
         let servers = servers.as_array().unwrap();
         assert_eq!(servers.len(), count, "{servers:?}");
-        assert!(servers[0]["self"] == true && servers[0]["name"] == NAMES[index], "itself first: {servers:?}");
+        assert!(servers[0]["self"] == true && servers[0]["name"] == NAMES[index], "the local server should be first: {servers:?}");
         for (other, hub) in cluster.hubs().iter().enumerate() {
             let row = servers.iter().find(|row| row["name"] == NAMES[other]).unwrap();
             assert_eq!(row["client_addr"], hub.addr().to_string());
@@ -22,8 +22,8 @@ fn check_zero_config_discovery(count: usize) {
         }
         let hello = client.call_json(serde_json::json!({"op": "hello"}));
         let addrs = hello.json()["servers"].as_array().unwrap();
-        assert_eq!(addrs[0], hub.addr().to_string(), "its own first");
-        assert_eq!(addrs.len(), count, "clients are told of all: {addrs:?}");
+        assert_eq!(addrs[0], hub.addr().to_string(), "the local address should be first");
+        assert_eq!(addrs.len(), count, "all servers should be advertised: {addrs:?}");
     }
 }
 
@@ -68,7 +68,7 @@ fn servers_with_different_runtime_directories_join_by_address() {
     let beta = hub::builder().live_only().name("beta").args(join(&alpha)).start();
     // Gamma discovers alpha through beta.
     let gamma = hub::builder().live_only().name("gamma").args(join(&beta)).start();
-    report_time("joined by address after", wait_converged(&[&alpha, &beta, &gamma], DEFAULT_TIMEOUT));
+    report_time("join by address", wait_converged(&[&alpha, &beta, &gamma], DEFAULT_TIMEOUT));
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn join_target_may_start_later() {
     let addr = port::reserve();
     let alpha = hub::builder().live_only().name("alpha").args(["--join", &addr.to_string()]).start();
     let beta = hub::builder().live_only().name("beta").peer_listen(addr).start();
-    report_time("found after", wait_converged(&[&alpha, &beta], DEFAULT_TIMEOUT));
+    report_time("join of a late server", wait_converged(&[&alpha, &beta], DEFAULT_TIMEOUT));
 }
 
 #[test]
@@ -96,15 +96,15 @@ fn differently_named_clusters_stay_separate() {
     wait_converged(&[&stray], DEFAULT_TIMEOUT);
     wait_converged(&even, DEFAULT_TIMEOUT);
     subscriber.assert_no_events();
-    assert_eq!(view(&mut subscriber).not_alive, [""; 0], "nobody of the other cluster is even known");
+    assert_eq!(view(&mut subscriber).not_alive, [""; 0], "servers of the other cluster must not be listed");
 }
 
 #[test]
 fn duplicate_name_in_runtime_directory_fails_startup() {
     let cluster = Cluster::start(1);
-    let second = cluster.builder().name("Alpha").try_start().err().expect("the name is taken");
+    let second = cluster.builder().name("Alpha").try_start().err().expect("startup should fail");
     assert!(second.starts_with("exit status: 1\n"), "{second}");
-    let expected = ["the name Alpha is taken", "--name", &cluster.hub(0).process().0.to_string()];
+    let expected = ["the name Alpha is already in use", "--name", &cluster.hub(0).process().0.to_string()];
     assert!(expected.iter().all(|part| second.contains(part)), "{second}");
     wait_converged(&[cluster.hub(0)], DEFAULT_TIMEOUT);
 }
@@ -118,7 +118,7 @@ fn duplicate_name_without_secret_stops_neither_server() {
     for hub in [&first, &second] {
         let mut client = hub.operator();
         client.call("subscribe ops").ok();
-        second.wait_for_log("a server called alpha is in the cluster already");
+        second.wait_for_log("a server named alpha is already in the cluster");
         client.call("publish ops on").ok();
         assert_eq!(client.event().json["data"], "on");
         client.assert_no_events();
@@ -140,10 +140,10 @@ fn younger_server_exits_on_name_conflict() {
     };
     assert!(log.starts_with("exit status: 1\n"), "{log}");
     let expected =
-        ["a server called alpha is in the cluster already", "--name", &first.process().0.to_string()];
+        ["a server named alpha is already in the cluster", "--name", &first.process().0.to_string()];
     assert!(expected.iter().all(|part| log.contains(part)), "{log}");
     first.client(Encoding::Json).call("publish ops on").ok();
-    assert_eq!(watcher.event().get("data"), "on", "the first serves on");
+    assert_eq!(watcher.event().get("data"), "on", "the first server should keep serving");
 }
 
 #[test]
@@ -154,5 +154,5 @@ fn server_runs_alone_while_join_addresses_are_unreachable() {
     let alpha = builder.live_only().start();
     wait_converged(&[&alpha], DEFAULT_TIMEOUT);
     alpha.wait_for_log("cannot resolve");
-    alpha.wait_for_log("no server of this cluster has answered there yet");
+    alpha.wait_for_log("no response from the join address");
 }

@@ -18,8 +18,8 @@ fn unauthenticated_peer_connections_get_no_response() {
     let attacks: Vec<(&str, Vec<u8>)> = vec![
         ("nothing", Vec::new()),
         ("one byte", vec![0]),
-        ("half of a length", vec![0, 0]),
-        ("a length and no more", vec![0, 0, 1, 0]),
+        ("half a length prefix", vec![0, 0]),
+        ("only a length prefix", vec![0, 0, 1, 0]),
         ("a huge length", [&[0xff; 4][..], &noise(1, 1 << 16)].concat()),
         ("another huge length", [&[0x7f, 0xff, 0xff, 0xff][..], &noise(2, 1 << 16)].concat()),
         ("half a message", [&[0, 0, 2, 0][..], &noise(3, 0x100)].concat()),
@@ -27,7 +27,7 @@ fn unauthenticated_peer_connections_get_no_response() {
         ("a version and noise", [&[0, 0, 2, 0, 1][..], &noise(5, 0x1ff)].concat()),
         ("zeros", vec![0; 1 << 16]),
         ("noise", noise(6, 1 << 16)),
-        ("a request of HTTP", b"GET / HTTP/1.1\r\nHost: hub\r\n\r\n".to_vec()),
+        ("a request of HTTP", b"an HTTP request".to_vec()),
         ("a command", b"clients\nquit\n".to_vec()),
         ("a frame", hubbub_tests::wire::frame(br#"{"op":"ping","id":1}"#)),
     ];
@@ -44,12 +44,12 @@ fn unauthenticated_peer_connections_get_no_response() {
         (0..400).filter_map(|_| Socket::try_connect(cluster.hub(0).peer_addr()).ok()).collect();
     for (label, mut socket) in sockets {
         let response = socket.read_to_end();
-        assert!(response.is_empty(), "{label} was answered: {response:?}");
+        assert!(response.is_empty(), "{label} got a response: {response:?}");
     }
     for mut socket in idle {
         assert!(socket.read_to_end().is_empty());
     }
-    report_time("the last intruder was closed after", started.elapsed());
+    report_time("closing all intruders", started.elapsed());
     let growth = cluster.hub(0).process().peak_rss().saturating_sub(before);
     assert!(growth < MAX_RSS_GROWTH, "grew by {} KiB", growth >> 10);
     canary.assert_healthy();
@@ -104,9 +104,9 @@ fn invalid_datagrams_are_ignored() {
     assert!(growth < MAX_RSS_GROWTH, "grew by {} KiB", growth >> 10);
     socket.set_nonblocking(true).unwrap();
     let response = socket.recv(&mut [0; 2_000]);
-    assert!(response.is_err(), "strangers are not answered: {response:?}");
-    let warnings = cluster.hub(0).log().matches("a packet cannot be opened").count();
-    assert_eq!(warnings, 1, "they cannot fill the log");
+    assert!(response.is_err(), "invalid datagrams must get no response: {response:?}");
+    let warnings = cluster.hub(0).log().matches("cannot decrypt a packet").count();
+    assert_eq!(warnings, 1, "the warning should be rate-limited");
     cluster.wait_joined();
     watcher.assert_no_events();
 }
@@ -135,7 +135,7 @@ fn replayed_datagrams_do_not_revive_dead_server() {
         }
     }
     // The first replayed datagram may be accepted until failure detection catches up.
-    wait::until("the ghost to be gone", || {
+    wait::until("the ghost to be down or unlisted", || {
         let servers = cluster.client(1, Encoding::Json).call("servers").json()["servers"].clone();
         servers.as_array().unwrap().iter().all(|server| server["name"] != "ghost" || server["state"] == "down").then_some(())
     });

@@ -26,7 +26,7 @@ impl<T: Send + 'static> TimedStream<T> {
 
     /// Waits for the next item, and panics on timeout.
     pub fn next(&self) -> (Instant, T) {
-        self.0.recv_timeout(wait::DEFAULT_TIMEOUT).expect("something more was due")
+        self.0.recv_timeout(wait::DEFAULT_TIMEOUT).expect("timed out waiting for the next item")
     }
 
     /// Returns the items received so far, without blocking.
@@ -43,14 +43,14 @@ pub struct LibraryClient {
 
 /// Connects to the first available server in the comma-separated list `addrs`.
 pub fn library_client(addrs: &str, name: &str) -> LibraryClient {
-    let client = block_on(Options::from_servers(addrs).name(name).connect()).expect("the hub is there");
+    let client = block_on(Options::from_servers(addrs).name(name).connect()).expect("failed to connect");
     let events = TimedStream::spawn(client.events());
     LibraryClient { client, events }
 }
 
 impl LibraryClient {
     pub fn subscribe(&self, pattern: &str) -> TimedStream<Delivery> {
-        TimedStream::spawn(block_on(self.client.subscribe([pattern])).expect("the hub takes it"))
+        TimedStream::spawn(block_on(self.client.subscribe([pattern])).expect("failed to subscribe"))
     }
 
     /// Waits for a reconnect, and returns its time and the server's name.

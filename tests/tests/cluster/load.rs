@@ -21,7 +21,7 @@ fn clients_are_redirected_to_less_loaded_server() {
     let idle_addr = cluster.hub(1).addr().to_string();
     for encoding in [Encoding::Json, Encoding::Frame] {
         // Redirects begin once the peer has reported its load.
-        let (mut redirected, reply) = wait::until("somebody to be sent away", || {
+        let (mut redirected, reply) = wait::until("a redirect", || {
             let (client, reply) = hello(&cluster, encoding, true);
             reply.get("error").is_some().then_some((client, reply))
         });
@@ -30,7 +30,7 @@ fn clients_are_redirected_to_less_loaded_server() {
         let closing = redirected.event().json;
         assert_eq!((&closing["event"], &closing["code"]), (&json!("closing"), &json!("too-many")));
         assert_eq!(closing["try"], json!([idle_addr]));
-        assert!(redirected.next_event().is_none(), "closed after that");
+        assert!(redirected.next_event().is_none(), "the connection should be closed");
     }
     // Clients that decline redirects, or do not opt in, are not redirected.
     let (mut declining, reply) = hello(&cluster, Encoding::Json, false);
@@ -47,12 +47,12 @@ fn clients_are_redirected_to_less_loaded_server() {
     let lib = library_client(&addr, "lib");
     assert_eq!(lib.client.server_info().server, "beta");
     assert_eq!(lib.client.addr(), idle_addr);
-    assert!(lib.events.drain().is_empty(), "nothing happened that anybody would want to know");
+    assert!(lib.events.drain().is_empty(), "a redirect should emit no events");
     let pinned = block_on(Options::new(&addr).follow_redirects(false).connect()).unwrap();
     assert_eq!(pinned.server_info().server, "alpha");
     // Most new clients go to the less loaded server.
     let newcomers: Vec<_> = (0..30).map(|n| library_client(&addr, &format!("more{n}"))).collect();
     let on_alpha = newcomers.iter().filter(|newcomer| newcomer.client.server_info().server == "alpha").count();
-    assert!(on_alpha <= 10, "{on_alpha} of 30 are with the 40 others");
+    assert!(on_alpha <= 10, "{on_alpha} of 30 new clients stayed on the busy server");
     drop(existing);
 }

@@ -30,7 +30,7 @@ fn first_messages_of_new_server_reach_all_subscribers() {
             let subscribers = first_client.join().unwrap();
             // On a busy machine, linking may outlast the server's startup wait. Subscribers then
             // get a gap notice instead.
-            let is_late = hub.wait_for_log("ready; open").contains("not all other servers answer yet");
+            let is_late = hub.wait_for_log("ready; open").contains("not all peers are linked yet");
             assert!(subscribers == 2 || is_late, "start {n}: {subscribers}");
             for listener in &mut listeners {
                 let event = listener.event().json;
@@ -42,7 +42,9 @@ fn first_messages_of_new_server_reach_all_subscribers() {
             }
         });
         // Dropping the server killed it, which its peers report as a gap.
-        listeners.iter_mut().for_each(|listener| expect_gap_notice(listener, "gamma", "it is down"));
+        for listener in &mut listeners {
+            expect_gap_notice(listener, "gamma", "it is down");
+        }
     }
 }
 
@@ -55,13 +57,13 @@ fn starting_with_unreachable_peer_reports_gap() {
     cluster.push(cluster.builder_for(2).start());
     let mut new = cluster.client(2, Encoding::Json);
     new.call("subscribe room").ok();
-    new.call("publish room unheard").ok();
-    assert_eq!(new.message().get("data"), "unheard");
+    new.call("publish room lost").ok();
+    assert_eq!(new.message().get("data"), "lost");
     cluster.resume(1);
     expect_gap_notice(&mut old, "gamma", "it was out of reach");
     expect_gap_notice(&mut new, "beta", "it was out of reach");
-    new.call("publish room heard").ok();
-    assert_eq!(old.message().get("data"), "heard");
+    new.call("publish room delivered").ok();
+    assert_eq!(old.message().get("data"), "delivered");
 }
 
 #[test]
@@ -76,12 +78,12 @@ fn unconfirmed_subscription_gets_gap_notice() {
     std::thread::sleep(Duration::from_millis(1_200));
     let started = Instant::now();
     client.call("subscribe room").ok();
-    assert!(started.elapsed() >= Duration::from_millis(700), "it waits: {:?}", started.elapsed());
+    assert!(started.elapsed() >= Duration::from_millis(700), "replied too early: {:?}", started.elapsed());
     cluster.resume(1);
     expect_gap_notice(&mut client, "beta", "it was out of reach");
     client.call("subscribe another").ok();
     cluster.client(1, Encoding::Json).call("publish another hello").ok();
-    assert_eq!(client.event().json["data"], "hello", "confirmed, so there is no notice");
+    assert_eq!(client.event().json["data"], "hello", "a confirmed subscription gets no gap notice");
 }
 
 #[test]
@@ -154,7 +156,7 @@ fn stalled_consumer_reads_gapless_prefix_then_eof() {
     while let Some(line) = slow.socket().line_or_eof() {
         seq += 1;
         let event: Value = serde_json::from_slice(&line).unwrap();
-        assert_eq!(event["seq"], seq, "no gap, and no closing event");
+        assert_eq!(event["seq"], seq, "expected neither a gap nor a closing event");
     }
     assert!((1..120).contains(&seq), "{seq}");
     let closed = publisher.call("clients closed");

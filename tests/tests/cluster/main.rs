@@ -31,12 +31,12 @@ use std::time::Duration;
 fn wait_resolvable(cluster: &Cluster, name: &str) {
     for hub in cluster.hubs() {
         let mut client = hub.client(Encoding::Text);
-        wait::until(&format!("{name} to be known"), || {
+        wait::until(&format!("{name} to be resolvable"), || {
             client.call(&format!("whois {name}")).lines().last().unwrap().starts_with("ok").then_some(())
         });
         let bare = name.split('@').next().unwrap();
         // Bare names are resolved through the client directory, which is updated separately.
-        wait::until(&format!("{bare} to be known"), || {
+        wait::until(&format!("{bare} to be resolvable"), || {
             let reply = client.call(&format!("whois {bare}"));
             (!reply.lines().last().unwrap().starts_with("error no-such")).then_some(())
         });
@@ -70,7 +70,7 @@ impl SequenceTracker {
         let field = |key: &str| event.get(key).as_str().unwrap().to_owned();
         let seq = event.get("seq").as_u64().unwrap();
         let last = self.last.entry((field("origin"), field("channel"))).or_insert(seq - 1);
-        assert!(seq > *last, "a duplicate, or out of order: {event:?} after {last}");
+        assert!(seq > *last, "duplicate or reordered message: {event:?} after {last}");
         self.missed += seq - *last - 1;
         *last = seq;
     }

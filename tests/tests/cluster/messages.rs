@@ -28,12 +28,12 @@ fn message_reaches_exact_wildcard_and_group_subscribers_everywhere() {
             let mut publisher = cluster.named(index, encoding, &name);
             let text = format!("hello by {name}");
             let reply = publisher.call(&format!("publish ops.deploy {text}"));
-            assert_eq!(reply.ok(), "published ops.deploy to 7", "three, three, and one of the group");
+            assert_eq!(reply.ok(), "published ops.deploy to 7", "3 exact, 3 wildcard and 1 group subscriber");
             let line = format!("[ops.deploy] {name}: {text}");
             for client in exact.iter_mut().chain(&mut wildcard) {
                 assert_eq!(client.line(), line);
             }
-            assert_eq!(members[index].line(), line, "the member of the publisher's server gets it");
+            assert_eq!(members[index].line(), line, "the group member on the publisher's server is preferred");
         }
     }
     for client in exact.iter_mut().chain(&mut wildcard).chain(&mut members) {
@@ -56,16 +56,16 @@ fn remote_group_members_share_messages_without_duplicates() {
     }
     let mut seen = HashSet::new();
     let mut shares = [0; 3];
-    wait::until("every job to be given out", || {
+    wait::until("all jobs to be delivered", || {
         for (member, share) in members.iter_mut().zip(&mut shares) {
             for event in member.drain_events() {
-                assert!(seen.insert(event.get("seq").as_u64().unwrap()), "given out twice: {event:?}");
+                assert!(seen.insert(event.get("seq").as_u64().unwrap()), "delivered twice: {event:?}");
                 *share += 1;
             }
         }
         (seen.len() == JOBS).then_some(())
     });
-    assert!(shares.iter().all(|share| *share >= JOBS / 6), "each has its part: {shares:?}");
+    assert!(shares.iter().all(|share| *share >= JOBS / 6), "uneven distribution: {shares:?}");
 }
 
 /// The fields of a message event that the ordering test needs, borrowed for speed.
@@ -87,14 +87,14 @@ fn read_all(client: &mut Client, count: usize) -> BTreeMap<String, u64> {
     let mut publishers: HashMap<String, u64> = HashMap::new();
     for _ in 0..count {
         let bytes = match encoding {
-            Encoding::Frame => socket.frame().expect("a message was due"),
+            Encoding::Frame => socket.frame().expect("expected a message"),
             _ => socket.expect_line().into_bytes(),
         };
         let message: MessageView = serde_json::from_slice(&bytes)
             .unwrap_or_else(|e| panic!("{e}: {}", String::from_utf8_lossy(&bytes)));
         let last = origins.entry(message.origin.to_owned()).or_default();
         *last += 1;
-        assert_eq!(message.seq, *last, "{}: a hole or a duplicate", message.origin);
+        assert_eq!(message.seq, *last, "{}: gap or duplicate", message.origin);
         let next = publishers.entry(message.from.to_owned()).or_default();
         assert_eq!(message.data.get().trim_matches('"'), next.to_string(), "{} out of order", message.from);
         *next += 1;
@@ -222,8 +222,8 @@ fn subscription_is_active_everywhere_once_confirmed() {
     let mut subscribers = [cluster.client(0, Encoding::Json), cluster.client(0, Encoding::Text)];
     for n in 0..ROUNDS {
         let subscriber = &mut subscribers[n % 2];
-        let (channel, pattern) =
-            (format!("r{n}.x"), if n % 3 == 0 { format!("r{n}.*") } else { format!("r{n}.x") });
+        let channel = format!("r{n}.x");
+        let pattern = if n % 3 == 0 { format!("r{n}.*") } else { channel.clone() };
         let group = if n % 5 == 0 { " group=g" } else { "" };
         subscriber.call(&format!("subscribe {pattern}{group}")).ok();
         for publisher in &mut publishers {
@@ -252,13 +252,13 @@ fn forwarding_stops_after_last_unsubscribe() {
     readers[0].event();
     readers[1].event();
     let forwarded = received() - before;
-    assert!((PAYLOAD_LEN as u64..2 * PAYLOAD_LEN as u64).contains(&forwarded), "sent once for both: {forwarded} bytes");
+    assert!((PAYLOAD_LEN as u64..2 * PAYLOAD_LEN as u64).contains(&forwarded), "expected one copy for both subscribers, got {forwarded} bytes");
     readers[0].call("unsubscribe bulk.data").ok();
     publisher.call(&command).ok();
     readers[1].event();
     readers[1].call("unsubscribe bulk.*").ok();
     let publish = &mut || publisher.call(&command).json()["subscribers"].as_u64().unwrap();
-    wait::until("the other server to know", || (publish() == 0).then_some(()));
+    wait::until("the unsubscribe to propagate", || (publish() == 0).then_some(()));
     // Force a round trip over the link, so that the messages of the earlier attempts have been
     // counted.
     cluster.client(0, Encoding::Json).call("clients").ok();
@@ -267,6 +267,8 @@ fn forwarding_stops_after_last_unsubscribe() {
         assert_eq!(publish(), 0);
     }
     let after = received() - before;
-    assert!(after < PAYLOAD_LEN as u64 / 2, "{after} bytes came although nobody wants them");
-    readers.iter_mut().for_each(Client::assert_no_events);
+    assert!(after < PAYLOAD_LEN as u64 / 2, "{after} bytes were forwarded without subscribers");
+    for reader in &mut readers {
+        reader.assert_no_events();
+    }
 }

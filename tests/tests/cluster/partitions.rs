@@ -47,14 +47,14 @@ impl Participants {
             self.clients.iter_mut().map(reaches_all).fold(true, |all, reached| all & reached).then_some(())
         });
         for from in 0..3 {
-            self.publish(from, &format!("last words of {from}"), &[0, 1, 2]);
+            self.publish(from, &format!("final message from {from}"), &[0, 1, 2]);
         }
         for hub in hubs {
             let reply = hub.client(Encoding::Json).call("clients p*");
             let rows = reply.json()["clients"].as_array().unwrap();
             let mut names: Vec<&str> = rows.iter().map(|row| row["name"].as_str().unwrap()).collect();
             names.sort_unstable();
-            assert_eq!(names, ["p0", "p1", "p2"], "each once");
+            assert_eq!(names, ["p0", "p1", "p2"], "each client should be listed once");
         }
     }
 }
@@ -65,7 +65,7 @@ fn check_partition(partition: impl Fn(&Network)) {
     let Some(network) = Network::new(3) else { return };
     let hubs = network.start_servers();
     let all: Vec<&Hub> = hubs.iter().collect();
-    report_time("three servers in namespaces are one hub after", wait_converged(&all, wait::DEFAULT_TIMEOUT));
+    report_time("cluster formation in namespaces", wait_converged(&all, wait::DEFAULT_TIMEOUT));
     let mut participants = Participants::connect(&hubs);
     let mut watchers: Vec<Client> = hubs.iter().map(|hub| hub.client(Encoding::Json)).collect();
     for watcher in &mut watchers {
@@ -77,7 +77,7 @@ fn check_partition(partition: impl Fn(&Network)) {
     let started = Instant::now();
     let wait_alive = |index: usize, expected: &[&str]| {
         let mut client = hubs[index].client(Encoding::Json);
-        wait::until("the others to be given up", || {
+        wait::until("the other side to be declared dead", || {
             let view = view(&mut client);
             // If the last server still receives from its peers, it only suspects them.
             let is_decided = index == 2 || view.not_alive.iter().all(|other| !other.contains("suspect"));
@@ -90,7 +90,7 @@ fn check_partition(partition: impl Fn(&Network)) {
     wait_alive(0, &NAMES[..2]);
     wait_alive(1, &NAMES[..2]);
     wait_alive(2, &NAMES[2..3]);
-    report_time("both sides had given each other up after", started.elapsed());
+    report_time("partition detection on both sides", started.elapsed());
     for n in 0.. {
         participants.publish(1, &format!("a{n}"), &[0, 1]);
         participants.publish(2, &format!("b{n}"), &[2]);
@@ -100,7 +100,7 @@ fn check_partition(partition: impl Fn(&Network)) {
         std::thread::sleep(Duration::from_millis(100)); // publish interval
     }
     network.heal(2);
-    report_time("views agree again after", wait_converged(&all, wait::DEFAULT_TIMEOUT));
+    report_time("convergence after healing", wait_converged(&all, wait::DEFAULT_TIMEOUT));
     participants.assert_connected(&hubs);
     let events: Vec<Vec<String>> = watchers.iter_mut().map(sys_events).collect();
     for events in &events[..2] {
@@ -135,7 +135,7 @@ fn servers_on_one_network_discover_each_other() {
     let Some(network) = Network::new(3) else { return };
     let hubs = network.start_servers_with_multicast();
     let all: Vec<&Hub> = hubs.iter().collect();
-    report_time("those who called are one hub after", wait_converged(&all, wait::DEFAULT_TIMEOUT));
+    report_time("discovery on the local network", wait_converged(&all, wait::DEFAULT_TIMEOUT));
     Participants::connect(&hubs).assert_connected(&hubs);
 }
 
@@ -165,11 +165,11 @@ fn twenty_percent_packet_loss_causes_no_false_failures() {
     for index in 0..3 {
         network.heal(index);
     }
-    report_time("views agree after", wait_converged(&all, wait::DEFAULT_TIMEOUT));
+    report_time("convergence after packet loss", wait_converged(&all, wait::DEFAULT_TIMEOUT));
     participants.assert_connected(&hubs);
     for watcher in &mut watchers {
-        assert_eq!(sys_events(watcher), [""; 0], "nobody was given up");
+        assert_eq!(sys_events(watcher), [""; 0], "no server should have been declared dead");
     }
     let missed: Vec<u64> = participants.trackers.iter().map(|tracker| tracker.missed).collect();
-    println!("{published} messages were said, and missed: {missed:?}");
+    println!("published {published} messages; missed: {missed:?}");
 }

@@ -48,9 +48,10 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
         };
         for (index, is_killed) in [(0, false), (1, false), (0, true), (1, true), (0, true)] {
             wait_for_progress();
-            match is_killed {
-                true => cluster.kill(index),
-                false => cluster.terminate(index),
+            if is_killed {
+                cluster.kill(index);
+            } else {
+                cluster.terminate(index);
             }
             wait_for_progress();
             cluster.restart_in_place(index);
@@ -60,7 +61,7 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
         let finished = program.finish();
         let total = written.load(Ordering::Acquire);
         assert_eq!(finished.ok(), format!("published {total} messages to logs\n"));
-        assert_eq!(finished.stderr, "", "scripts hear nothing of it");
+        assert_eq!(finished.stderr, "", "reconnects should print nothing");
         wait::until("the last line", || (read.load(Ordering::Acquire) == total).then_some(()));
         cluster.client(2, Encoding::Json).call("publish logs end").ok();
     });
@@ -82,9 +83,11 @@ fn retry_on_another_server_is_deduplicated() {
     for n in [2, 3, 4, 1] {
         let reply = second.call_json(publish(n, true));
         match receipts.get(n as usize - 1) {
-            Some(original) => ["origin", "seq", "subscribers"].iter().for_each(|key| {
-                assert_eq!(reply.json()[key], original[key]);
-            }),
+            Some(original) => {
+                for key in ["origin", "seq", "subscribers"] {
+                    assert_eq!(reply.json()[key], original[key]);
+                }
+            }
             None => assert_eq!(reply.json()["origin"], cluster.hub(1).origin()),
         }
     }
@@ -122,7 +125,7 @@ fn publisher_waits_for_server_to_start() {
     let mut command = hubbub_command();
     command.args(["--server", &addr.to_string(), "pub", "ops", "hello"]);
     let program = Program::start(command);
-    wait::until("it to run", || program.process().is_alive().then_some(()));
+    wait::until("the publisher to start", || program.process().is_alive().then_some(()));
     let _hub = cluster.builder().listen(addr).start();
     assert_eq!(program.finish().ok(), "published to ops, 0 subscribers (seq 1)\n");
 }

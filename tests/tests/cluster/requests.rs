@@ -90,7 +90,7 @@ fn request_fails_over_when_provider_disconnects(encoding: Encoding) {
     let mut client = cluster.named(0, encoding, "bob");
     client.send("request work important");
     while providers.len() > 1 {
-        let holder = wait::until("somebody to get the request", || {
+        let holder = wait::until("a provider to receive the request", || {
             providers.iter_mut().position(|provider| !provider.drain_events().is_empty())
         });
         drop(providers.swap_remove(holder));
@@ -141,7 +141,7 @@ fn request_to_remote_provider_times_out() {
     let elapsed = started.elapsed();
     assert!(elapsed >= Duration::from_millis(300), "{elapsed:?}");
     let id = provider.event().get("request_id").clone();
-    wait::until("the other server to forget it", || {
+    wait::until("the provider's server to drop the request", || {
         (cluster.hub(0).stat("requests_open") == 0).then_some(())
     });
     let reply = provider.call_json(json!({"op": "respond", "request_id": id, "data": "late"}));
@@ -170,7 +170,7 @@ fn services_are_listed_once_with_all_their_providers() {
         let services = reply.json()["services"].as_array().unwrap().clone();
         let names: Vec<&str> = services.iter().map(|row| row["name"].as_str().unwrap()).collect();
         let builtin = ["echo", "factor", "fibonacci", "normalize", "palindrome", "points", "reverse", "uuid"];
-        assert_eq!(names, [&builtin[..], &["work"]].concat(), "each once");
+        assert_eq!(names, [&builtin[..], &["work"]].concat(), "each service should be listed once");
         let work = &services[builtin.len()];
         assert_eq!((&work["providers"], &work["requests"]), (&json!(4), &json!(6)), "{work}");
         assert_eq!(work["about"], "does things");

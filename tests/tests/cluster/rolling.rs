@@ -33,7 +33,7 @@ fn draining_server_redirects_clients_to_peers() {
     // Both peers are suggested, even if they have not reported their load yet.
     assert_eq!(suggested, expected, "{closing}");
     let notice = text.line();
-    assert!(others.iter().any(|addr| notice.contains(addr)), "a person is told as well: {notice}");
+    assert!(others.iter().any(|addr| notice.contains(addr)), "text clients should also get an address: {notice}");
     text.expect_close("draining");
 }
 
@@ -140,7 +140,7 @@ fn receive(deliveries: &TimedStream<Delivery>, mut publishers: usize) -> Receive
         match delivery {
             Delivery::Message(message) => {
                 let previous = received.messages.insert((message.origin.clone(), message.seq), at);
-                assert!(previous.is_none(), "twice: {} {}", message.origin, message.seq);
+                assert!(previous.is_none(), "duplicate: {} {}", message.origin, message.seq);
                 publishers -= usize::from(message.data.get() == r#""end""#);
             }
             Delivery::Gap(gap) => *received.gaps.entry(gap.origin).or_default() += gap.missed,
@@ -172,7 +172,7 @@ fn rolling_restart_causes_no_unreported_loss() {
             wait_for_progress();
             let started = Instant::now();
             cluster.terminate(index);
-            report_time("a server under load ended after", started.elapsed());
+            report_time("shutdown under load", started.elapsed());
             cluster.restart_in_place(index);
             cluster.wait_joined();
         }
@@ -190,7 +190,7 @@ fn rolling_restart_causes_no_unreported_loss() {
     }
     let received: Vec<Received> = streams.iter().map(|stream| receive(stream, publishers.len())).collect();
     let origins: std::collections::BTreeSet<&str> = acked.keys().map(|(origin, _)| origin.as_str()).collect();
-    println!("{} messages of {} runs were acknowledged", acked.len(), origins.len());
+    println!("{} messages from {} incarnations were acknowledged", acked.len(), origins.len());
     assert!(acked.len() >= 2_400, "{}", acked.len());
     for (index, received) in received.iter().enumerate() {
         let mut unexplained: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
@@ -199,17 +199,18 @@ fn rolling_restart_causes_no_unreported_loss() {
             if received.messages.contains_key(&(origin.clone(), *seq)) {
                 continue;
             }
-            match received.was_disconnected(origin, *seq, *acked_at) {
-                true => excused += 1,
-                false => unexplained.entry(origin).or_default().push(*seq),
+            if received.was_disconnected(origin, *seq, *acked_at) {
+                excused += 1;
+            } else {
+                unexplained.entry(origin).or_default().push(*seq);
             }
         }
         let outages: Vec<Duration> = received.outages.iter().map(|(from, to)| *to - *from).collect();
         let delivered = received.messages.len();
-        println!("sub{index}: {delivered} came, {excused} lost while away for {outages:?}, gaps {:?}", received.gaps);
+        println!("sub{index}: {delivered} delivered, {excused} lost in outages of {outages:?}, gaps {:?}", received.gaps);
         for (origin, lost) in unexplained {
             let reported = received.gaps.get(origin).copied().unwrap_or_default();
-            assert!(lost.len() as u64 <= reported, "sub{index} lost {lost:?} of {origin} and was told of {reported}");
+            assert!(lost.len() as u64 <= reported, "sub{index} lost {lost:?} from {origin}, but only {reported} were reported");
         }
     }
 }

@@ -29,7 +29,9 @@ fn export_merges_all_servers_in_order_without_duplicates() {
     }
     let publish = |index: usize| {
         let mut client = cluster.client(index, Encoding::Json);
-        (0..1200).for_each(|n| drop(client.call(&format!("publish alerts {index}-{n}"))));
+        for n in 0..1200 {
+            client.call(&format!("publish alerts {index}-{n}"));
+        }
     };
     std::thread::scope(|scope| {
         [0, 1].map(|index| scope.spawn(move || publish(index))).map(|thread| thread.join().unwrap())
@@ -43,5 +45,5 @@ fn export_merges_all_servers_in_order_without_duplicates() {
         .collect();
     let sorted: BTreeSet<&String> = ids.iter().collect();
     assert_eq!((ids.len(), sorted.len()), (2400, 2400));
-    assert!(ids.iter().eq(sorted), "not in the order of their ids");
+    assert!(ids.iter().eq(sorted), "the export is not sorted by ID");
 }

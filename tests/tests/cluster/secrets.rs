@@ -32,15 +32,15 @@ fn only_servers_with_correct_secret_join() {
     let builder = |name: &str| hub::builder().name(name).args(join.clone());
     let beta = with_secret(builder("beta"), &right).start();
     wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
-    let wrong_secret = with_secret(builder("stranger"), &wrong).start();
-    let no_secret = builder("naked").args(["--store", "memory"]).start();
+    let wrong_secret = with_secret(builder("wrong-key"), &wrong).start();
+    let no_secret = builder("no-key").args(["--store", "memory"]).start();
     // Both the rejected servers and the server that rejected them log a warning.
     for hub in [&wrong_secret, &no_secret, &alpha] {
         let is_warning = |line: &str| line.contains("\"level\":\"warn\"") && line.contains("secret");
         let log = wait::until("a warning about the secret", || {
             Some(hub.log()).filter(|log| log.lines().any(is_warning))
         });
-        assert!(!log.contains(OLD) && !log.contains(NEW), "no secret is ever logged");
+        assert!(!log.contains(OLD) && !log.contains(NEW), "secrets must never be logged");
     }
     wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
     wait_converged(&[&wrong_secret], wait::DEFAULT_TIMEOUT);
@@ -51,9 +51,9 @@ fn only_servers_with_correct_secret_join() {
 fn non_loopback_peering_requires_secret() {
     for (store, fix) in [("memory", "--cluster-secret-file"), ("hubbub.db", "--store postgres://")] {
         let builder = || hub::builder().args(["--store", store]);
-        let error = builder().peer_listen("0.0.0.0:0").try_start().err().expect("it is refused");
+        let error = builder().peer_listen("0.0.0.0:0").try_start().err().expect("startup should fail");
         assert!(error.contains(fix) && error.contains("peer-listen"), "{error}");
-        let error = builder().args(["--join", "192.0.2.1:7412"]).try_start().err().expect("refused");
+        let error = builder().args(["--join", "192.0.2.1:7412"]).try_start().err().expect("startup should fail");
         assert!(error.contains(fix) && error.contains("192.0.2.1"), "{error}");
     }
 }
@@ -63,7 +63,9 @@ fn rolling_secret_rotation_keeps_cluster_connected() {
     let dir = tempfile::tempdir().unwrap();
     let path = |index: usize| dir.path().join(format!("secrets-{index}"));
     let paths: [PathBuf; 3] = [path(0), path(1), path(2)];
-    paths.iter().for_each(|path| write_secrets(path, &[OLD]));
+    for path in &paths {
+        write_secrets(path, &[OLD]);
+    }
     let files = paths.clone();
     let mut cluster = Cluster::with(3, move |index, builder| with_secret(builder, &files[index]));
     cluster.wait_joined();
@@ -77,7 +79,7 @@ fn rolling_secret_rotation_keeps_cluster_connected() {
             cluster.wait_joined();
             let name = hubbub_tests::cluster::NAMES[index];
             let expected = [format!("$sys.server.left {name}"), format!("$sys.server.joined {name}")];
-            assert_eq!(sys_events(&mut watcher), expected, "nobody else was ever away");
+            assert_eq!(sys_events(&mut watcher), expected, "only the restarted server should leave and rejoin");
         }
     }
 }

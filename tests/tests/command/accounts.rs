@@ -37,7 +37,7 @@ fn saved_login_is_used_until_logout() {
     let (hub, home) = (team_hub(), tempfile::tempdir().unwrap());
     let ann = |args: &[&str], input: &str| run_as_user(home.path(), &hub, args, input);
     let rejected = ann(&["pub", "team.x", "hi"], "");
-    assert!(rejected.failed(1).contains("to log in: hubbub login"), "{rejected:?}");
+    assert!(rejected.failed(1).contains("to log in, run: hubbub login"), "{rejected:?}");
     assert!(ann(&["login"], "ann\nwrong password\n").failed(1).contains("wrong name or password"));
     let output = ann(&["login"], &format!("ann\n{PASSWORD}\n"));
     assert!(output.ok().starts_with("logged in to ") && output.stdout.ends_with(" as ann\n"), "{output:?}");
@@ -60,7 +60,7 @@ fn saved_login_is_used_until_logout() {
     assert!(!run_as_operator(&hub, &["access"], "").ok().contains("hubbub on "));
     std::fs::write(&file, saved).unwrap();
     let revoked = ann(&["pub", "team.x", "hi"], "");
-    assert!(revoked.failed(1).contains("your saved login has ended: hubbub login"), "{revoked:?}");
+    assert!(revoked.failed(1).contains("your saved login is no longer valid; run hubbub login"), "{revoked:?}");
 }
 
 #[test]
@@ -74,14 +74,11 @@ fn script_token_is_limited_to_account_permissions() {
     let ci = |args: &[&str]| {
         let mut command = hubbub_command();
         command.env("HOME", home.path()).env("HUBBUB_TOKEN", &token);
-        Program::start({
-            command.arg("--server").arg(hub.addr().to_string()).args(args);
-            command
-        })
-        .finish()
+        command.arg("--server").arg(hub.addr().to_string()).args(args);
+        Program::start(command).finish()
     };
     ci(&["pub", "builds.shop", "ok"]).ok();
-    assert!(ci(&["pub", "team.x", "hi"]).failed(1).contains("hubbub access shows what you may do"));
+    assert!(ci(&["pub", "team.x", "hi"]).failed(1).contains("run hubbub access to see your permissions"));
     ci(&["history", "builds.shop"]).failed(1);
     // Otherwise a token could be used to create a successor before it is revoked.
     assert!(ci(&["token", "create", "ci"]).failed(1).contains("admin"));
@@ -91,7 +88,7 @@ fn script_token_is_limited_to_account_permissions() {
     let listed = run_as_operator(&hub, &["access", "--as", "ci", "--json"], "").json();
     let id = listed[0]["tokens"][0]["id"].as_str().unwrap();
     run_as_operator(&hub, &["token", "delete", id], "").ok();
-    assert!(ci(&["pub", "builds.shop", "ok"]).failed(1).contains("it came from --token or HUBBUB_TOKEN"));
+    assert!(ci(&["pub", "builds.shop", "ok"]).failed(1).contains("the token was set by --token or HUBBUB_TOKEN"));
 }
 
 #[test]
@@ -101,7 +98,7 @@ fn offline_message_is_not_consumed_by_one_shot_commands() {
     let ann = tempfile::tempdir().unwrap();
     run_as_user(ann.path(), &hub, &["login"], &format!("ann\n{PASSWORD}\n")).ok();
     let output = run_as_user(ann.path(), &hub, &["msg", "bob", "call me"], "");
-    assert_eq!(output.ok(), "bob is away and will get it later\n");
+    assert_eq!(output.ok(), "bob is offline; the message will be delivered later\n");
     // These commands do not display direct messages, so they must not consume them.
     run_as_user(home.path(), &hub, &["channels"], "").ok();
     run_as_user(home.path(), &hub, &["pub", "team.x", "hi"], "").ok();
@@ -161,14 +158,14 @@ fn password_is_not_echoed() {
     let terminal = Terminal::builder().hub(&hub).args(["login"]).start();
     terminal.wait_for_text("Name:");
     terminal.type_line("ann");
-    terminal.wait_for_text("Password of ann:");
+    terminal.wait_for_text("Password for ann:");
     terminal.type_line(PASSWORD);
     terminal.wait_for_text("logged in to ");
     assert_eq!(terminal.exit_code(), 0);
     terminal.assert_restored();
     assert!(!output_and_files(&terminal).contains(PASSWORD));
     let terminal = Terminal::builder().hub(&hub).args(["login", "--name", "ann"]).start();
-    terminal.wait_for_text("Password of ann:");
+    terminal.wait_for_text("Password for ann:");
     terminal.type_text("half a pass\x03");
     assert_eq!(terminal.exit_code(), 2);
     terminal.assert_restored();
@@ -177,16 +174,16 @@ fn password_is_not_echoed() {
 #[test]
 fn login_works_in_line_mode() {
     let hub = team_hub();
-    let terminal = Terminal::builder().hub(&hub).args(["--plain", "--join", "team.x"]).start();
+    let terminal = Terminal::builder().hub(&hub).args(["--plain", "--join", "team.x"]).size(24, 120).start();
     terminal.wait_for_text("log in first: /login NAME");
     terminal.type_line("/login bob");
-    terminal.wait_for_text("Password of bob:");
+    terminal.wait_for_text("Password for bob:");
     terminal.type_line(PASSWORD);
-    terminal.wait_for_text("you are bob");
+    terminal.wait_for_text("logged in as bob");
     terminal.wait_for_text("bob@team.x>");
     terminal.type_line("hello from bob");
     let mut ann = hub.operator();
-    hubbub_tests::wait::until("his word", || {
+    hubbub_tests::wait::until("bob's message", || {
         (ann.call("history team.x 1").json()["messages"][0]["data"] == "hello from bob").then_some(())
     });
     terminal.type_text("\x1b[A");
@@ -198,13 +195,13 @@ fn login_works_in_line_mode() {
 fn tui_handles_login_and_revoked_access() {
     let hub = team_hub();
     let terminal = Terminal::builder().hub(&hub).args(["--join", "team.x"]).start();
-    terminal.wait_for_text("you may not read");
+    terminal.wait_for_text("permission denied: reading");
     terminal.type_line("/login bob");
-    terminal.wait_for_text("password of bob: not shown; Enter logs in, Esc leaves");
+    terminal.wait_for_text("password for bob: hidden; Enter to log in, Esc to cancel");
     terminal.type_line("a wrong one");
     terminal.wait_for_text("wrong name or password");
     terminal.type_line("/login bob");
-    terminal.wait_for_text("password of bob:");
+    terminal.wait_for_text("password for bob:");
     terminal.type_line(PASSWORD);
     terminal.wait_for_text(" bob@");
     terminal.wait_for_text("2 team.x");
@@ -216,7 +213,7 @@ fn tui_handles_login_and_revoked_access() {
     // The reason for the disconnect is printed after the full-screen UI has closed.
     hub.operator().call("account delete bob").ok();
     assert_eq!(terminal.exit_code(), 3);
-    terminal.wait_for_text("the connection ended: not-allowed: ");
+    terminal.wait_for_text("connection closed: not-allowed: ");
     assert!(!output_and_files(&terminal).contains(PASSWORD));
 }
 
@@ -226,7 +223,7 @@ fn error_explains_that_saved_login_limits_operator() {
     run_as_operator(&hub, &["login"], &format!("bob\n{PASSWORD}\n")).ok();
     let add = ["account", "add", "dan", "--no-password"];
     let rejected = run_as_operator(&hub, &add, "");
-    assert!(rejected.failed(1).contains("your saved login is not an admin's"), "{rejected:?}");
+    assert!(rejected.failed(1).contains("you are not logged in as an admin"), "{rejected:?}");
 
     run_as_operator(&hub, &["logout"], "").ok();
     run_as_operator(&hub, &add, "").ok();

@@ -37,9 +37,9 @@ fn lists_are_printed_as_tables() {
         }
         let found = out.lines().skip(1).find(|l| row.iter().all(|part| l.contains(part)));
         assert!(found.is_some(), "{args:?}: no row with {row:?} in\n{out}");
-        assert!(!out.contains('\u{1b}'), "no colour where there is no terminal");
+        assert!(!out.contains('\u{1b}'), "piped output must not be colored");
     };
-    assert_table(&["clients"], &["NAME", "FROM", "SPEAKS"], &["bob@alpha", "127.0.0.1:", "json", "ops a.*"]);
+    assert_table(&["clients"], &["NAME", "ADDRESS", "ENCODING"], &["bob@alpha", "127.0.0.1:", "json", "ops a.*"]);
     assert_table(&["servers"], &["NAME", "STATE", "CLIENTS"], &["alpha*", "alive", &hub.addr().to_string()]);
     assert_table(&["channels"], &["NAME", "SUBSCRIBERS", "TOPIC"], &["ops", "1", "3", "operations"]);
     assert_table(&["who", "ops"], &["NAME"], &["bob@alpha"]);
@@ -93,7 +93,7 @@ fn single_results_are_printed_as_lines() {
     assert_eq!(hubbub(&hub, ["create", "fresh", "a", "topic"]).ok(), "created fresh\n");
     assert_eq!(hubbub(&hub, ["create", "alerts", "keep=1d", "what", "broke"]).ok(), "created alerts\n");
     assert!(hubbub(&hub, ["topic", "alerts"]).ok().contains("what broke"));
-    assert!(hubbub(&hub, ["create", "alerts", "keep=soon"]).stderr.contains("a time such as 30d"));
+    assert!(hubbub(&hub, ["create", "alerts", "keep=soon"]).stderr.contains("a duration such as 30d"));
     assert!(hubbub(&hub, ["topic", "fresh"]).ok().starts_with("a topic"));
     assert!(hubbub(&hub, ["topic", "fresh", "another"]).ok().starts_with("another"));
     let pings = hubbub(&hub, ["ping", "--count", "3", "--interval", "1ms"]).ok().to_owned();

@@ -22,7 +22,7 @@ fn expect_redraws(terminal: &Terminal, times: u32, max_bars: usize) {
             let found = count_bars(view.screen());
             (found > max_bars || view.bytes_written() > before && found > 0).then_some((view.bytes_written(), found))
         });
-        let (written, found) = found.unwrap_or_else(|| panic!("nothing is drawn:\n{}", terminal.framed()));
+        let (written, found) = found.unwrap_or_else(|| panic!("no redraw:\n{}", terminal.framed()));
         assert!(found <= max_bars, "{}", terminal.screen());
         before = written;
     }
@@ -41,7 +41,7 @@ fn single_progress_bar_leaves_no_stale_rows() {
     let args =
         [&["legacy", "fleet", "client", "--at", &addr, "--dir", path_str(dir.path())], &sizes[..]].concat();
     let terminal = start_narrow(40, &args);
-    terminal.wait_for("the row", |screen| screen.contents().contains("%  ").then_some(()));
+    terminal.wait_for("the progress bar", |screen| screen.contents().contains("%  ").then_some(()));
     expect_redraws(&terminal, 5, 1);
     terminal.resize(20, 25);
     terminal.wait_until_idle(std::time::Duration::from_millis(50));
@@ -58,11 +58,11 @@ fn multiple_progress_bars_leave_no_stale_rows() {
     // The runtime is long enough that no client finishes before the key press, even on a slow
     // machine.
     let terminal = start_narrow(25, &[&["legacy", "fleet", "demo", "--runtime", "60"], &path_args[..]].concat());
-    terminal.wait_for("three rows", |screen| (count_bars(screen) == 3).then_some(()));
+    terminal.wait_for("three progress bars", |screen| (count_bars(screen) == 3).then_some(()));
     expect_redraws(&terminal, 10, 3);
     // Ctrl-C makes the kernel discard unread output, so it must not arrive in the middle of a
     // redraw.
-    terminal.wait_for("the cursor before the rows", |screen| {
+    terminal.wait_for("the cursor to be above the bars", |screen| {
         let below = screen.rows(0, 25).skip(screen.cursor_position().0.into());
         (below.filter(|row| row.contains("[#") || row.contains("[.")).count() == 3).then_some(())
     });

@@ -167,16 +167,16 @@ fn server_start_status_and_shutdown() {
 
     let shutdown = blob_in(dir.path(), &["--at", &addr, "shutdown"]);
     assert_eq!(shutdown.ok(), format!("blob server ended: pid {pid}, {addr}\n"));
-    wait::until("its process to be gone", || (!server.0.is_alive()).then_some(()));
+    wait::until("the process to exit", || (!server.0.is_alive()).then_some(()));
     assert_eq!(blob_in(dir.path(), &["status", "--json"]).stdout, "{\"running\":false}\n");
 
     let hubbubd = binaries::hubbubd();
     let args = ["start", "--at", "127.0.0.1:0", "--json", "--hubbubd", hubbubd.to_str().unwrap()];
     let server = ServerGuard::from_output(&blob_in(dir.path(), &args));
     server.0.signal(Signal::KILL);
-    wait::until("its process to be gone", || (!server.0.is_alive()).then_some(()));
+    wait::until("the process to exit", || (!server.0.is_alive()).then_some(()));
     // Files left by a crash are ignored once the last thread has exited and released the lock.
-    wait::until("its server not to run", || (blob_in(dir.path(), &["status"]).code == Some(1)).then_some(()));
+    wait::until("the status to report no server", || (blob_in(dir.path(), &["status"]).code == Some(1)).then_some(()));
     assert!(dir.path().join("data/hubbubd.log.old").exists());
 }
 
@@ -253,13 +253,13 @@ fn failed_start_prints_log_tail() {
     binaries::hubbubd();
     let failed = blob_in(dir.path(), &["start", "--at", &addr]);
     assert!(
-        failed.failed(1).contains(&format!("cannot listen for clients of the blob system at {addr}")),
+        failed.failed(1).contains(&format!("cannot listen for legacy blob clients on {addr}")),
         "{failed:?}"
     );
-    assert!(failed.stderr.contains("hubbubd ended before it served, exit code 1"), "{failed:?}");
+    assert!(failed.stderr.contains("hubbubd exited during startup with exit code 1"), "{failed:?}");
     assert!(failed.stderr.contains("data/hubbubd.log"), "{failed:?}");
     let failed = blob_in(dir.path(), &["start", "--hubbubd", "/bin/false"]);
-    assert!(failed.failed(1).contains("it wrote nothing to"), "{failed:?}");
+    assert!(failed.failed(1).contains("nothing was logged to"), "{failed:?}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn user_joins_sends_receives_and_quits() {
     terminal.wait_for_text("* alpha ");
     terminal.type_line("/join ops");
     terminal.wait_for_text("ops");
-    wait::until("bob to listen", || (eve.call("who ops").rows().len() == 2).then_some(()));
+    wait::until("bob to subscribe", || (eve.call("who ops").rows().len() == 2).then_some(()));
     terminal.type_line("hello from the terminal");
     assert_eq!(eve.line(), "[ops] bob: hello from the terminal");
     eve.call("publish ops hello bob").ok();
@@ -45,7 +45,7 @@ fn user_joins_sends_receives_and_quits() {
     terminal.wait_for_text("bad-command");
     terminal.type_text("\x04");
     assert_eq!(terminal.exit_code(), 0);
-    wait::until("bob to be gone", || (eve.call("who ops").rows().len() == 1).then_some(()));
+    wait::until("bob to disconnect", || (eve.call("who ops").rows().len() == 1).then_some(()));
 }
 
 #[test]
@@ -53,11 +53,11 @@ fn incoming_messages_preserve_typed_input() {
     let hub = Hub::start();
     let terminal = plain(&hub, &["--name", "bob", "--join", "ops"]);
     let mut eve = hub.named(Encoding::Json, "eve");
-    wait::until("bob to listen", || (eve.call("publish ops first").json()["subscribers"] == 1).then_some(()));
+    wait::until("bob to subscribe", || (eve.call("publish ops first").json()["subscribers"] == 1).then_some(()));
     terminal.wait_for_text("[ops] eve: first");
     terminal.type_text("half a sen");
     let prompt = terminal.wait_for_text("half a sen").split("half").next().unwrap().to_owned();
-    assert!(prompt.contains("ops"), "the prompt tells where one talks: {prompt:?}");
+    assert!(prompt.contains("ops"), "the prompt must show the current channel: {prompt:?}");
     for n in 0..200 {
         eve.call(&format!("publish ops number {n}")).ok();
     }
@@ -65,7 +65,7 @@ fn incoming_messages_preserve_typed_input() {
     terminal.wait_for_input(&format!("{prompt}half a sen"));
     terminal.type_line("tence");
     eve.call("subscribe ops").ok();
-    let history = wait::until("the sentence", || {
+    let history = wait::until("bob's message", || {
         let history = eve.call("history ops 1").json()["messages"][0].clone();
         (history["from"] == "bob").then_some(history)
     });
@@ -78,7 +78,7 @@ fn remote_escape_sequences_never_reach_terminal() {
     let hub = Hub::start();
     let terminal = plain(&hub, &["--name", "bob", "--join", "ops"]);
     let mut eve = hub.named(Encoding::Json, "eve");
-    wait::until("bob to listen", || (eve.call("publish ops before").json()["subscribers"] == 1).then_some(()));
+    wait::until("bob to subscribe", || (eve.call("publish ops before").json()["subscribers"] == 1).then_some(()));
     terminal.wait_for_text("eve: before");
     let attacks = [
         "\u{1b}[2J\u{1b}[H",
@@ -108,7 +108,7 @@ fn remote_escape_sequences_never_reach_terminal() {
     for forbidden in ["\u{1b}[2J", "\u{1b}]0;", "\u{9b}", "\u{1b}c", "\u{202e}", "\u{8}\u{8}", "\u{1b}P"] {
         assert!(!text.contains(forbidden), "{forbidden:?} reached the terminal");
     }
-    assert!(!text.lines().any(|l| l.starts_with("forged")), "a message made a line of its own");
+    assert!(!text.lines().any(|l| l.starts_with("forged")), "a message injected a line");
 }
 
 #[test]
@@ -117,7 +117,7 @@ fn first_ctrl_c_warns_and_second_quits() {
     let terminal = plain(&hub, &["--name", "bob"]);
     terminal.wait_for_text("/help");
     terminal.type_text("not to be sent\x03");
-    terminal.wait_for_text("once more");
+    terminal.wait_for_text("Ctrl-C again to quit");
     terminal.type_text("\x03");
     assert_eq!(terminal.exit_code(), 0);
 }
@@ -178,18 +178,18 @@ fn disconnect_and_reconnect_are_shown() {
     let terminal = plain(&hub, &["--name", "bob", "--join", "ops"]);
     terminal.wait_for_text("/help");
     let mut eve = hub.client(Encoding::Json);
-    wait::until("bob to listen", || (eve.call("publish ops hi").json()["subscribers"] == 1).then_some(()));
+    wait::until("bob to subscribe", || (eve.call("publish ops hi").json()["subscribers"] == 1).then_some(()));
     let (addr, _) = hub.kill();
     terminal.wait_for_text("disconnected");
     let hub = hub::builder().data_dir(data.path()).listen(addr).start();
-    terminal.wait_for_text("connected again");
+    terminal.wait_for_text("reconnected");
     let mut eve = hub.named(Encoding::Json, "eve");
-    wait::until("bob to listen again", || {
+    wait::until("bob to subscribe again", || {
         (eve.call("publish ops welcome back").json()["subscribers"] == 1).then_some(())
     });
     terminal.wait_for_text("eve: welcome back");
     terminal.type_line("thank you");
-    wait::until("his word", || {
+    wait::until("bob's message", || {
         (eve.call("history ops 1").json()["messages"][0]["data"] == "thank you").then_some(())
     });
 }
@@ -199,7 +199,7 @@ fn input_stays_responsive_during_flood() {
     let hub = Hub::start();
     let terminal = plain(&hub, &["--name", "bob", "--join", "flood"]);
     let mut eve = hub.named(Encoding::Json, "eve");
-    wait::until("bob to listen", || (eve.call("publish flood hi").json()["subscribers"] == 1).then_some(()));
+    wait::until("bob to subscribe", || (eve.call("publish flood hi").json()["subscribers"] == 1).then_some(()));
     for n in 0..5_000 {
         eve.send(&format!("publish flood message number {n}"));
     }

@@ -16,10 +16,10 @@ fn subscriptions_and_services_are_restored_after_reconnect() {
     let (addr, _) = hub.kill();
     sub.wait_for_stderr("disconnected");
     let hub = hub::builder().data_dir(data.path()).listen(addr).start();
-    sub.wait_for_stderr("connected again");
-    serve.wait_for_stderr("connected again");
+    sub.wait_for_stderr("reconnected");
+    serve.wait_for_stderr("reconnected");
     let mut bob = hub.named(Encoding::Json, "bob");
-    hubbub_tests::wait::until("both to be back", || {
+    hubbub_tests::wait::until("the subscription and the service to be restored", || {
         let is_subscribed = bob.call("publish a.b after").json()["subscribers"] == 1;
         let is_serving = !bob.call("request upper hi").lines().last().unwrap().starts_with("error");
         (is_subscribed && is_serving).then_some(())
@@ -27,7 +27,7 @@ fn subscriptions_and_services_are_restored_after_reconnect() {
     assert_eq!(sub.expect_line(), "[a.b] bob: after");
     assert_eq!(hubbub(&hub, ["request", "upper", "again"]).ok(), "AGAIN\n");
     let who = bob.call("who ops");
-    assert_eq!(who.json()["clients"][0]["name"], "listener", "it has its name again");
+    assert_eq!(who.json()["clients"][0]["name"], "listener", "the name must be restored");
 }
 
 #[test]
@@ -66,5 +66,5 @@ fn publisher_reports_progress_when_reconnect_times_out() {
     }
     drop(stdin);
     let failed = program.finish();
-    assert!(failed.failed(3).contains("accepted"), "it says how far it got: {failed:?}");
+    assert!(failed.failed(3).contains("accepted"), "the error must report the progress: {failed:?}");
 }

@@ -61,17 +61,17 @@ fn resume_continues_after_client_and_server_crashes() {
     let mut first = sub(&addr, state.path(), &resume_args);
     let mut command = hubbub_command();
     command.env("XDG_STATE_HOME", state.path()).args(["--server", &addr, "sub", "ops", "--resume", "mailer"]);
-    assert!(Program::start(command).finish().failed(2).contains("another program"));
+    assert!(Program::start(command).finish().failed(2).contains("in use by another process"));
     publish(&hub, 4..=6);
     expect_numbers(&mut first, 4..=6);
     let file = state.path().join("hubbub/resume/mailer.json");
-    wait::until("the place to be saved", || {
+    wait::until("the cursor to be saved", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text.contains(",6]")).then_some(())
     });
     // Dropping the program kills it.
     drop(first);
     publish(&hub, 7..=9);
-    wait::until("the last message on disk", || {
+    wait::until("the last message to be flushed", || {
         let database = rusqlite::Connection::open(data.path().join("hubbub.db")).ok()?;
         let query = "SELECT count(*) FROM history WHERE channel = 'ops'";
         (database.query_row(query, [], |row| row.get::<_, i64>(0)).ok()? == 9).then_some(())
@@ -124,12 +124,15 @@ fn failover_under_load_delivers_each_message_once() {
         let mut publisher = Program::hubbub(cluster.hub(2), ["pub", "ops", "-"]);
         (name, publisher.stdin(), publisher)
     });
-    let (mut written, mut read) = (0, HashMap::from([("a".to_owned(), 0), ("b".to_owned(), 0)]));
+    let mut written = 0;
+    let mut read = HashMap::from([("a".to_owned(), 0), ("b".to_owned(), 0)]);
     // Each round kills the subscriber's server, so that it fails over to the one that was killed in
     // the previous round.
     for server in [0, 1, 0, 1] {
         for n in written..written + 2_000 {
-            publishers.iter_mut().for_each(|(name, stdin, _)| writeln!(stdin, "{name} {n}").unwrap());
+            for (name, stdin, _) in &mut publishers {
+            writeln!(stdin, "{name} {n}").unwrap();
+            }
             if n == written + 1_000 {
                 cluster.kill(server);
             }
@@ -139,7 +142,7 @@ fn failover_under_load_delivers_each_message_once() {
             let line = subscriber.expect_line();
             let (name, n) = line.split_once(' ').unwrap();
             let next = read.get_mut(name).unwrap();
-            assert_eq!(n.parse::<u32>().unwrap(), *next, "of {name}");
+            assert_eq!(n.parse::<u32>().unwrap(), *next, "publisher {name}");
             *next += 1;
         }
         subscriber.wait_for_stderr("connected to ");

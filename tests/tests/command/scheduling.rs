@@ -30,9 +30,9 @@ fn schedules_are_listed_and_canceled() {
         row.starts_with(&id) && row.contains("tomorrow at 9:30") && row.ends_with("{\"a\":1}"),
         "{table}"
     );
-    assert_eq!(hubbub(&hub, ["schedules", "--cancel", &id]).ok(), format!("cancelled {id}\n"));
+    assert_eq!(hubbub(&hub, ["schedules", "--cancel", &id]).ok(), format!("canceled {id}\n"));
     assert_eq!(hubbub(&hub, ["schedules"]).ok(), "");
-    assert!(hubbub(&hub, ["schedules", "--cancel", &id]).failed(1).contains("nothing is scheduled"));
+    assert!(hubbub(&hub, ["schedules", "--cancel", &id]).failed(1).contains("does not exist"));
 }
 
 #[test]
@@ -40,9 +40,9 @@ fn invalid_times_are_explained() {
     let hub = Hub::start();
     for (args, expected) in [
         (["pub", "ops", "x", "--at", "whenever"], "try 9:30"),
-        (["pub", "ops", "x", "--at", "2020-01-01 9:30"], "that was on 1 Jan 2020 at 9:30"),
+        (["pub", "ops", "x", "--at", "2020-01-01 9:30"], "time is in the past: on 1 Jan 2020 at 9:30"),
         (["pub", "ops", "x", "--in", "soon"], "try 500ms"),
-        (["pub", "ops", "-", "--in", "1h"], "one message"),
+        (["pub", "ops", "-", "--in", "1h"], "--at and --in cannot be used"),
     ] {
         assert!(hubbub(&hub, args).failed(2).contains(expected), "{args:?}");
     }

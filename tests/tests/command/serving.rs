@@ -63,7 +63,7 @@ fn sigterm_unregisters_service_and_finishes_pending_requests() {
     hubbub_tests::wait::until("the command to start", || dir.path().join("started").exists().then_some(()));
     service.process().signal(Signal::TERM);
     let mut other = hub.client(Encoding::Json);
-    hubbub_tests::wait::until("the offer to end", || {
+    hubbub_tests::wait::until("the service to be unregistered", || {
         let reply = other.call_json(serde_json::json!({"op": "services"}));
         let is_unregistered = !reply.json()["services"]
             .as_array()

@@ -71,7 +71,7 @@ fn stalled_subscriber_is_disconnected_without_affecting_others() {
     let mut writer = hub.named(Encoding::Json, "writer");
     let padding = "x".repeat(8000);
     let mut sent = 0;
-    let closed_client = wait::until("the stopped one to be cut", || {
+    let closed_client = wait::until("the stalled subscriber to be disconnected", || {
         for _ in 0..50 {
             sent += 1;
             writer.call(&format!("publish ops {sent} {padding}")).ok();
@@ -84,8 +84,8 @@ fn stalled_subscriber_is_disconnected_without_affecting_others() {
     assert!(closed_client["reason"].as_str().unwrap().contains("slow-consumer"), "{closed_client}");
     stopped.process().resume();
     stopped.wait_for_stderr("slow-consumer");
-    stopped.wait_for_stderr("connected again");
-    hubbub_tests::wait::until("it to listen again", || {
+    stopped.wait_for_stderr("reconnected");
+    hubbub_tests::wait::until("the subscription to be restored", || {
         (writer.call("publish ops back").json()["subscribers"] == 3).then_some(())
     });
 }
@@ -104,9 +104,9 @@ fn sigterm_notifies_clients_and_they_reconnect() {
     assert_eq!(first.wait_exit().code(), Some(0));
     sub.wait_for_stderr("draining");
     let second = hub::builder().data_dir(data.path()).listen(addr).start();
-    sub.wait_for_stderr("connected again");
+    sub.wait_for_stderr("reconnected");
     let mut bob = second.named(Encoding::Json, "bob");
-    wait::until("it to listen again", || {
+    wait::until("the subscription to be restored", || {
         (bob.call("publish ops back").json()["subscribers"] == 1).then_some(())
     });
     assert_eq!(sub.expect_line(), "[ops] bob: back");

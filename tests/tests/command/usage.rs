@@ -59,17 +59,17 @@ const SUBCOMMANDS: &[&str] = &[
 #[test]
 fn help_lists_every_subcommand_with_examples() {
     let help = run(&["--help"]);
-    let commands = help.ok().lines().skip_while(|line| *line != "Talk:").take_while(|line| !line.is_empty());
+    let commands = help.ok().lines().skip_while(|line| *line != "Messaging:").take_while(|line| !line.is_empty());
     // Some subcommands share a row, such as `create, delete`.
     let names = commands.filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
     let names: Vec<&str> = names.flat_map(|names| names.split(", ")).collect();
     for name in SUBCOMMANDS {
-        assert!(names.contains(name), "--help does not name {name}");
+        assert!(names.contains(name), "--help does not list {name}");
         let subcommand_help = run(&[name, "--help"]);
         assert!(subcommand_help.ok().contains(&format!("hubbub {name}")), "{name} --help has no example");
     }
     for name in names {
-        assert!(SUBCOMMANDS.contains(&name), "{name} is tested nowhere");
+        assert!(SUBCOMMANDS.contains(&name), "{name} is missing from SUBCOMMANDS");
     }
     assert!(help.ok().contains("HUBBUB_SERVER") && help.ok().contains("Exit codes"));
     assert!(run(&["--version"]).ok().starts_with("hubbub "));
@@ -81,7 +81,7 @@ fn help_lists_every_subcommand_with_examples() {
     let dir = tempfile::tempdir().unwrap();
     run(&["man", "--dir", dir.path().to_str().unwrap()]).ok();
     for name in SUBCOMMANDS {
-        assert!(dir.path().join(format!("hubbub-{name}.1")).exists(), "{name} has no page");
+        assert!(dir.path().join(format!("hubbub-{name}.1")).exists(), "{name} has no man page");
     }
 }
 
@@ -238,7 +238,7 @@ fn full_and_unreachable_servers_give_different_errors() {
     let _only = hub.client(Encoding::Text);
     assert!(hubbub(&hub, ["pub", "ops", "hi"])
         .failed(1)
-        .starts_with("hubbub: too-many: this server has room"));
+        .starts_with("hubbub: too-many: this server is full"));
     let closed_port = ClosedPort::reserve();
     let finished = run(&["--server", &closed_port.addr().to_string(), "pub", "ops", "hi", "-t", RETRY_TIMEOUT]);
     assert!(

@@ -57,7 +57,7 @@ impl ReplyChecker {
             Entry::Received { conn, object } => {
                 let client = &history.conns[conn];
                 if client.closing.as_ref().is_some_and(|(closed_at, _)| *closed_at < at) {
-                    violations.push(CLOSING_IS_LAST, at, format!("client {conn} then got {object}"));
+                    violations.push(CLOSING_IS_LAST, at, format!("client {conn} received {object} after `closing`"));
                 } else if object["event"] == "closing" {
                     check_closing(history, client, at, object, violations);
                 } else if object.get("re").is_some() {
@@ -75,7 +75,7 @@ impl ReplyChecker {
     fn on_reply(&mut self, history: &History, at: Time, conn: usize, object: &Value, violations: &mut Violations) {
         let pending = object["re"].as_u64().and_then(|id| self.pending.remove(&(conn, id)));
         let Some(pending) = pending else {
-            violations.push(ONE_ANSWER, at, format!("client {conn} has not asked, or has its answer: {object}"));
+            violations.push(ONE_ANSWER, at, format!("client {conn} received an unsolicited or duplicate reply: {object}"));
             return;
         };
         let server = history.conns[&conn].server;
@@ -102,7 +102,7 @@ impl ReplyChecker {
             violations.push(
                 promise,
                 at,
-                format!("client {conn} waited {elapsed:?} for the answer to {}", pending.command),
+                format!("client {conn} waited {elapsed:?} for the reply to {}", pending.command),
             );
         }
     }
@@ -117,7 +117,7 @@ impl ReplyChecker {
         object: &Value,
         violations: &mut Violations,
     ) {
-        let describe = || format!("a client of server {server} asked {} and got {object}", pending.command);
+        let describe = || format!("a client of server {server} sent {} and received {object}", pending.command);
         if let Some(ok) = object.get("ok") {
             if ok["data"] != pending.command["data"] {
                 violations.push(REQUESTS, at, describe());
@@ -133,7 +133,7 @@ impl ReplyChecker {
                 && !history.was_disrupted(server, provider_server, pending.sent_at)
         };
         if let Some((conn, _)) = self.providers.iter().find(|provider| is_available(*provider)) {
-            violations.push(REQUESTS, at, format!("{}, though client {conn} offers it", describe()));
+            violations.push(REQUESTS, at, format!("{}, although client {conn} provides the service", describe()));
         }
     }
 
@@ -153,7 +153,7 @@ impl ReplyChecker {
             violations.push(
                 CLOSING_COMES,
                 at,
-                format!("client {conn} of server {} was just cut off", client.server),
+                format!("client {conn} of server {} was disconnected without `closing`", client.server),
             );
             return;
         }
@@ -163,7 +163,7 @@ impl ReplyChecker {
             let was_stopped = history.had_fault(client.server, &[Fault::Pause, Fault::Hang], sent_at);
             if sent_at + DRAIN_RACE_WINDOW < drain_started && !was_stopped {
                 let details =
-                    format!("client {conn} asked {command} at {sent_at:.3?} and got no answer until the end");
+                    format!("client {conn} sent {command} at {sent_at:.3?} and was closed without a reply");
                 violations.push(DRAIN_ANSWERS, at, details);
             } else if command["op"] == "publish" {
                 self.unacked_publishes.push((conn, id, at));
@@ -182,12 +182,12 @@ impl ReplyChecker {
             violations.push(
                 ONE_ANSWER,
                 at,
-                format!("client {conn} has no answer to {command}, sent at {sent_at:.3?}"),
+                format!("client {conn} received no reply to {command}, sent at {sent_at:.3?}"),
             );
         }
         for (conn, id, at) in self.unacked_publishes.drain(..).filter(|(_, id, _)| delivery.was_received(*id)) {
             let details =
-                format!("client {conn} got no answer to message {id}, which was delivered, until the end");
+                format!("client {conn} was closed without a reply to message {id}, which was delivered");
             violations.push(ONE_ANSWER, at, details);
         }
     }
@@ -196,10 +196,10 @@ impl ReplyChecker {
 fn check_closing(history: &History, client: &Conn, at: Time, closing: &Value, violations: &mut Violations) {
     let server = client.server;
     let mut report = |promise, reason: &str| {
-        violations.push(promise, at, format!("a client of server {server} got {closing}: {reason}"));
+        violations.push(promise, at, format!("a client of server {server} received {closing}: {reason}"));
     };
     if closing["code"] != "draining" || history.terminated_by(Fault::Drain, client).is_none() {
-        report(CLOSING_REASON, "nothing gave a reason for that");
+        report(CLOSING_REASON, "no injected fault explains the close");
         return;
     }
     if closing.get("text").is_some() {
@@ -210,21 +210,21 @@ fn check_closing(history: &History, client: &Conn, at: Time, closing: &Value, vi
     let retry = closing["retry_ms"].as_u64().unwrap_or(u64::MAX);
     let is_in_range = if suggested.is_empty() { (200..=1500).contains(&retry) } else { retry < 200 };
     if !is_in_range {
-        report(CLOSING_RETRY, "retry_ms does not fit");
+        report(CLOSING_RETRY, "retry_ms is out of range");
     }
     let peers = history.servers.iter().filter(|(peer, _)| **peer != server);
     let peers: Vec<(usize, &str)> = peers.map(|(peer, info)| (*peer, info.addr.as_str())).collect();
     for addr in &suggested {
         match peers.iter().find(|(_, peer)| peer == addr) {
-            None => report(CLOSING_TRY, &format!("{addr} is no other server")),
+            None => report(CLOSING_TRY, &format!("{addr} is not the address of a peer")),
             Some((peer, _)) if history.is_known_dead(*peer, at) => {
-                report(CLOSING_TRY, &format!("{addr} has been down for long"));
+                report(CLOSING_TRY, &format!("{addr} has been down for a long time"));
             }
             Some(_) => {}
         }
     }
     let reachable = peers.iter().any(|(peer, _)| history.should_reach(server, *peer, at));
     if suggested.is_empty() && reachable {
-        report(CLOSING_TRY, "other servers are there");
+        report(CLOSING_TRY, "`try` is empty although peers are reachable");
     }
 }

@@ -151,14 +151,14 @@ impl Clients {
 
     /// Starts writing a human-readable transcript to `path`.
     pub fn open_transcript(&mut self, path: &Path) {
-        self.transcript = Box::new(BufWriter::new(File::create(path).expect("a file can be made")));
+        self.transcript = Box::new(BufWriter::new(File::create(path).expect("failed to create the transcript")));
     }
 
     /// Appends all violations to the transcript, clears them, and returns a summary.
     pub fn take_report(&mut self) -> String {
         let violations = std::mem::take(&mut self.checker.violations);
         for violation in &violations.0 {
-            let _ = writeln!(self.transcript, "{:.4} broken: {violation:?}", violation.at.as_secs_f64());
+            let _ = writeln!(self.transcript, "{:.4} violation: {violation:?}", violation.at.as_secs_f64());
         }
         let _ = self.transcript.flush();
         violations.report()
@@ -356,8 +356,8 @@ impl Clients {
         let Ok(stream) = TcpStream::connect_timeout(&self.addrs[server], Duration::from_millis(200)) else {
             return;
         };
-        let is_ready = stream.set_nonblocking(true).and_then(|()| stream.set_nodelay(true));
-        is_ready.expect("a socket has options");
+        stream.set_nonblocking(true).expect("failed to make the socket non-blocking");
+        stream.set_nodelay(true).expect("failed to set TCP_NODELAY");
         self.last_conn += 1;
         let conn = self.last_conn;
         let (input, output) = (Vec::new(), VecDeque::new());
@@ -380,7 +380,9 @@ impl Clients {
             Role::Provider => vec![json!({"op": "serve", "service": "near"})],
             _ => Vec::new(),
         };
-        commands.into_iter().for_each(|command| self.send(index, command));
+        for command in commands {
+            self.send(index, command);
+        }
     }
 
     /// Performs a client's next action and schedules the following one.

@@ -146,7 +146,7 @@ impl DeliveryChecker {
         let (origin, channel) = key.clone();
         let previous = self.ids_by_seq.entry(key).or_default().insert(seq, id);
         if let Some(previous) = previous.filter(|previous| *previous != id) {
-            violations.push(ONE_NAME, at, format!("{origin} {channel} {seq} is message {previous} and message {id}"));
+            violations.push(ONE_NAME, at, format!("{origin} {channel} {seq} identifies both message {previous} and message {id}"));
         }
     }
 
@@ -162,16 +162,16 @@ impl DeliveryChecker {
         if channel.starts_with("$sys.") {
             // System events originate on the client's own server, so no fault excuses a gap.
             if seq != last + 1 {
-                violations.push(COUNTED, at, format!("{label} came after {last}"));
+                violations.push(COUNTED, at, format!("{label} arrived after {last}"));
             }
             return;
         }
         let data = text("data");
         let Ok(id) = data.split(' ').next().unwrap_or_default().parse::<u64>() else { return };
         if !inbox.received.insert(id) {
-            violations.push(ONE_COPY, at, format!("{label} (message {id}) came twice"));
+            violations.push(ONE_COPY, at, format!("{label} (message {id}) arrived twice"));
         } else if seq <= last {
-            violations.push(COUNTED, at, format!("{label} (message {id}) came after {last}"));
+            violations.push(COUNTED, at, format!("{label} (message {id}) arrived after {last}"));
         }
         // A message from an earlier round is no longer tracked, but its `seq` is still recorded.
         if let Some(message) = self.messages.get(&id) {
@@ -180,7 +180,7 @@ impl DeliveryChecker {
                 violations.push(
                     ORDER,
                     at,
-                    format!("{label}: message {id} came after {latest} of the same publisher"),
+                    format!("{label}: message {id} arrived after {latest} from the same publisher"),
                 );
             }
             *latest = id.max(*latest);
@@ -288,9 +288,9 @@ impl DeliveryChecker {
             let unacked = self.messages.values().filter(|m| m.ack.is_none() && m.channel == *channel);
             let unacked = unacked.count() as u64;
             if unknown > unacked {
-                let details = format!("{origin} {channel}: of {first} to {last}, nobody published {unknown}");
+                let details = format!("{origin} {channel}: {unknown} sequence numbers in {first}..={last} match no message");
                 let at = history.converged_at.unwrap_or_default();
-                violations.push(COUNTED, at, format!("{details}; {unacked} publishes got no answer"));
+                violations.push(COUNTED, at, format!("{details}; {unacked} publishes were not acknowledged"));
             }
         }
     }
@@ -404,14 +404,14 @@ fn check_groups(history: &History, audience: &[Subscriber], id: u64, message: &M
     for (group, (receivers, is_stable, is_detectable)) in &groups {
         let label = format!("message {id} ({} {} {})", ack.origin, message.channel, ack.seq);
         if receivers.len() > 1 {
-            violations.push(ONE_MEMBER, ack.at, format!("{label} went to the members {receivers:?} of {group}"));
+            violations.push(ONE_MEMBER, ack.at, format!("{label} was delivered to members {receivers:?} of {group}"));
         } else if receivers.is_empty() && *is_stable && !history.any_fault_since(message.sent_at) {
-            violations.push(ONE_MEMBER, ack.at, format!("{label} went to no member of {group}"));
+            violations.push(ONE_MEMBER, ack.at, format!("{label} was delivered to no member of {group}"));
         } else if receivers.is_empty() && !is_detectable {
             violations.push(
                 LOSS_SHOWS,
                 ack.at,
-                format!("{label} went to no member of {group}, and none was told"),
+                format!("{label} was delivered to no member of {group}, and none received a gap notice"),
             );
         }
     }
@@ -420,7 +420,7 @@ fn check_groups(history: &History, audience: &[Subscriber], id: u64, message: &M
     let expected = clients + groups_reached..=copies + groups_reached;
     if history.converged_at.is_some_and(|converged_at| converged_at < message.sent_at) && !expected.contains(&ack.subscribers) {
         let details = format!("message {id} to {} has subscribers={}", message.channel, ack.subscribers);
-        violations.push(SUBSCRIBERS, ack.at, format!("{details}, and {expected:?} received it"));
+        violations.push(SUBSCRIBERS, ack.at, format!("{details}, expected {expected:?}"));
     }
 }
 

@@ -65,24 +65,24 @@ impl EventChecker {
                 let (client_server, opened) = (client.server, client.opened.as_secs_f64());
                 let label = format!("client {other} of server {client_server}, {id}, connected at {opened:.3} s");
                 match (client.closed, watcher.clients.get(id)) {
-                    (None, None) if client.opened > since => report(format!("was never told of {label}")),
+                    (None, None) if client.opened > since => report(format!("missed the connect of {label}")),
                     // A client that connected and disconnected while its server was unreachable
                     // need not be reported.
                     (Some(_), None)
                         if client.opened > since && !history.was_disrupted(server, client_server, client.opened) =>
                     {
-                        report(format!("was never told of {label}"));
+                        report(format!("missed the connect of {label}"));
                     }
-                    (None, Some(false)) => report(format!("believes that it has gone: {label}")),
+                    (None, Some(false)) => report(format!("saw a spurious disconnect of {label}")),
                     (Some(closed), Some(true)) => {
-                        report(format!("was not told that it went at {:.3} s: {label}", closed.as_secs_f64()));
+                        report(format!("missed the disconnect at {:.3} s of {label}", closed.as_secs_f64()));
                     }
                     _ => {}
                 }
             }
             let is_running = |origin: &str| history.servers.values().any(|info| info.origin == origin);
             for (origin, up) in watcher.servers.iter().filter(|(origin, up)| **up != is_running(origin)) {
-                report(format!("believes that {origin} is {}", if *up { "there" } else { "gone" }));
+                report(format!("considers {origin} {}", if *up { "up" } else { "down" }));
             }
             watcher.clients.retain(|_, connected| *connected);
             watcher.servers.retain(|_, up| *up);
@@ -106,7 +106,7 @@ impl Watcher {
                 (self.servers.insert(id("origin"), true) == Some(true)).then_some((EVENTS, "joined twice"))
             }
             "server.left" | "server.down" => {
-                (self.servers.insert(id("origin"), false) == Some(false)).then_some((EVENTS, "gone twice"))
+                (self.servers.insert(id("origin"), false) == Some(false)).then_some((EVENTS, "left twice"))
             }
             _ => None,
         }

@@ -106,7 +106,9 @@ fn end(step: &Step, cluster: &mut Cluster, network: Option<&Network>) {
         Fault::Kill | Fault::Drain => cluster.restart_in_place(step.server),
         Fault::Pause | Fault::Hang => cluster.resume(step.server),
         Fault::OneWayPartition | Fault::Partition | Fault::PacketLoss => {
-            network.into_iter().for_each(|network| network.heal(step.server));
+            if let Some(network) = network {
+                network.heal(step.server);
+            }
         }
         Fault::CpuStarvation => {}
     }

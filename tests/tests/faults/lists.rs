@@ -68,7 +68,7 @@ pub fn differences(views: &[View], members: &BTreeSet<String>) -> Vec<String> {
             compare(list, &view.lists[n], &views[0].lists[n]);
         }
         if !view.missing.is_empty() {
-            differences.push(format!("{server} got no answer from {:?}", view.missing));
+            differences.push(format!("{server} received no response from {:?}", view.missing));
         }
     }
     differences

@@ -40,7 +40,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(25);
 /// Reads an integer from an environment variable.
 fn env_number(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
-    Some(value.parse().unwrap_or_else(|_| panic!("{name}={value}: it must be a whole number")))
+    Some(value.parse().unwrap_or_else(|_| panic!("{name}={value}: expected an integer")))
 }
 
 #[test]
@@ -83,21 +83,21 @@ fn guarantees_hold_under_faults() {
         clients.run_during(|log| faults::inject(&steps, &mut cluster, network.as_deref(), log));
         finish_round(&mut clients, &cluster);
         let delivery = &clients.checker.delivery;
-        let counts = format!("{} messages, {} times lost and declared", delivery.checked, delivery.detected_losses);
+        let counts = format!("{} messages, {} detected losses", delivery.checked, delivery.detected_losses);
         println!("round {round} ended at {:.1?}: {counts}", clients.now());
         let report = clients.take_report();
         if report.is_empty() {
             let _ = std::fs::remove_file(&transcript);
         } else {
             has_violations = true;
-            let _ = writeln!(summary, "{report}\nthe record is in {}\n", transcript.display());
+            let _ = writeln!(summary, "{report}\nthe transcript is in {}\n", transcript.display());
             println!("{steps:?}\n{report}");
         }
         if started.elapsed() >= Duration::from_secs(60 * minutes) {
             break;
         }
     }
-    assert!(!has_violations, "promises were broken:\n{summary}");
+    assert!(!has_violations, "guarantees were violated:\n{summary}");
 }
 
 /// Waits for the servers to converge, publishes a final set of messages, and runs the end-of-round

@@ -118,12 +118,14 @@ impl History {
                 self.incidents.push(Incident { fault, server, peers, started: at, exited: None, healed: None });
             }
             Entry::Exited { server } => {
-                let open = |incident: &&mut Incident| incident.server == *server && incident.healed.is_none();
-                self.incidents.iter_mut().filter(open).for_each(|incident| incident.exited = Some(at));
+                for incident in self.incidents.iter_mut().filter(|i| i.server == *server && i.healed.is_none()) {
+                    incident.exited = Some(at);
+                }
             }
             Entry::Healed { server } => {
-                let open = |incident: &&mut Incident| incident.server == *server && incident.healed.is_none();
-                self.incidents.iter_mut().filter(open).for_each(|incident| incident.healed = Some(at));
+                for incident in self.incidents.iter_mut().filter(|i| i.server == *server && i.healed.is_none()) {
+                    incident.healed = Some(at);
+                }
             }
             Entry::Converged => self.converged_at = Some(at),
             Entry::Opened { conn, server } => {

@@ -28,16 +28,16 @@ open 2 1
 const INVALID: &[(Promise, &str)] = &[
     (promises::ONE_ANSWER, r#"1 > {"op":"ping","id":9}"#),
     (promises::ONE_ANSWER, "1 > {\"op\":\"ping\",\"id\":9}\n1 < {\"re\":9,\"ok\":{}}\n1 < {\"re\":9,\"ok\":{}}"),
-    (promises::ORDER, "say 5 2\nsay 6 1\nhear 2 6 1\nhear 2 5 2"),
-    (promises::COUNTED, "say 5 1\nhear 2 5 1\nsay 6 3\nhear 2 6 3"),
-    (promises::COUNTED, "say 5 1\nsay 6 2\nhear 2 6 2\nhear 2 5 1"),
+    (promises::ORDER, "publish 5 2\npublish 6 1\ndeliver 2 6 1\ndeliver 2 5 2"),
+    (promises::COUNTED, "publish 5 1\ndeliver 2 5 1\npublish 6 3\ndeliver 2 6 3"),
+    (promises::COUNTED, "publish 5 1\npublish 6 2\ndeliver 2 6 2\ndeliver 2 5 1"),
     (promises::COUNTED, "system 2 joined 4 x-1\nsystem 2 joined 6 y-1"),
-    (promises::ONE_NAME, "say 5 1\nhear 2 5 1\nsay 6 1\nhear 2 6 1"),
-    (promises::ONE_COPY, "say 5 1\nhear 2 5 1\nhear 2 5 1"),
+    (promises::ONE_NAME, "publish 5 1\ndeliver 2 5 1\npublish 6 1\ndeliver 2 6 1"),
+    (promises::ONE_COPY, "publish 5 1\ndeliver 2 5 1\ndeliver 2 5 1"),
     (
         promises::SUBSCRIBERS,
-        "calm\n1 > {\"op\":\"publish\",\"channel\":\"room\",\"data\":\"5\",\"id\":5}\n\
-         1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":2}}\nhear 2 5 1",
+        "converged\n1 > {\"op\":\"publish\",\"channel\":\"room\",\"data\":\"5\",\"id\":5}\n\
+         1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":2}}\ndeliver 2 5 1",
     ),
     (promises::CLOSING_COMES, "end 2"),
     (
@@ -49,7 +49,7 @@ const INVALID: &[(Promise, &str)] = &[
     ),
     (
         promises::CLOSING_IS_LAST,
-        "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\nhear 2 5 1",
+        "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\ndeliver 2 5 1",
     ),
     (promises::CLOSING_REASON, r#"2 < {"event":"closing","code":"slow-consumer","retry_ms":0,"try":[]}"#),
     (
@@ -85,12 +85,12 @@ const INVALID: &[(Promise, &str)] = &[
         promises::EVENTS,
         "open 3 0\n3 > {\"op\":\"hello\",\"id\":8}\n3 < {\"re\":8,\"ok\":{\"client_id\":\"u3\"}}",
     ),
-    (promises::REACHES_ALL, "say 5 1"),
-    (promises::LOSS_SHOWS, "fault Kill 0\nsay 5 1\ngone 0\nhealed 0"),
+    (promises::REACHES_ALL, "publish 5 1"),
+    (promises::LOSS_SHOWS, "fault Kill 0\npublish 5 1\nexited 0\nhealed 0"),
     (
         promises::LOSS_SHOWS,
         "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < {\"re\":3,\"ok\":{}}\n\
-         fault Apart 1\n1 > {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n\
+         fault Partition 1\n1 > {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n\
          1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\nhealed 1",
     ),
     (
@@ -98,7 +98,7 @@ const INVALID: &[(Promise, &str)] = &[
         "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < {\"re\":3,\"ok\":{}}\n\
          open 4 1\n4 > {\"op\":\"subscribe\",\"channel\":\"*\",\"group\":\"g\",\"id\":4}\n4 < {\"re\":4,\"ok\":{}}\n\
          1 > {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n\
-         1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\nhear 3 5 1\nhear 4 5 1",
+         1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\ndeliver 3 5 1\ndeliver 4 5 1",
     ),
     (
         promises::SUBSCRIBE_TIME,
@@ -110,12 +110,12 @@ const INVALID: &[(Promise, &str)] = &[
 
 /// Histories without violations.
 const VALID: &[&str] = &[
-    "say 5 1\nhear 2 5 1\nsay 6 2\nhear 2 6 2\ncalm\nsay 7 3\nhear 2 7 3",
+    "publish 5 1\ndeliver 2 5 1\npublish 6 2\ndeliver 2 6 2\nconverged\npublish 7 3\ndeliver 2 7 3",
     // The loss is detectable from a jump in `seq`, or from a notice.
-    "say 5 1\nhear 2 5 1\nfault Apart 0\nsay 6 2\nhealed 0\nsay 7 3\nhear 2 7 3",
-    "fault Kill 0\nsay 5 1\ngone 0\nhealed 0\n2 < {\"event\":\"notice\",\"code\":\"gap\"}",
-    "fault Kill 1\nend 2\nsay 5 1\ngone 1\nhealed 1",
-    "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\nend 2\nsay 5 1",
+    "publish 5 1\ndeliver 2 5 1\nfault Partition 0\npublish 6 2\nhealed 0\npublish 7 3\ndeliver 2 7 3",
+    "fault Kill 0\npublish 5 1\nexited 0\nhealed 0\n2 < {\"event\":\"notice\",\"code\":\"gap\"}",
+    "fault Kill 1\nend 2\npublish 5 1\nexited 1\nhealed 1",
+    "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\nend 2\npublish 5 1",
 ];
 
 fn parse_entries(line: &str) -> Vec<Entry> {
@@ -126,21 +126,21 @@ fn parse_entries(line: &str) -> Vec<Entry> {
     vec![match words[0] {
         "open" => Entry::Opened { conn: number(1), server: number(2) },
         "end" => Entry::Closed { conn: number(1), by_client: false },
-        "calm" => Entry::Converged,
-        "gone" => Entry::Exited { server: number(1) },
+        "converged" => Entry::Converged,
+        "exited" => Entry::Exited { server: number(1) },
         "healed" => Entry::Healed { server: number(1) },
         "fault" => {
             let fault = [Fault::Kill, Fault::Drain, Fault::Partition];
             let fault = fault.into_iter().find(|fault| format!("{fault:?}") == words[1]).unwrap();
             Entry::Fault { fault, server: number(2), peers: vec![1 - number(2)] }
         }
-        "say" => {
+        "publish" => {
             let (id, seq) = (number(1), number(2));
             let command = json!({"op": "publish", "channel": "room", "data": words[1], "id": id});
             let object = json!({"re": id, "ok": {"origin": "a-1", "seq": seq, "subscribers": 1}});
             return vec![Entry::Sent { conn: 1, command }, Entry::Received { conn: 1, object }];
         }
-        "hear" => {
+        "deliver" => {
             let channel = if number(1) > 2 { "jobs" } else { "room" };
             Entry::Received { conn: number(1), object: message(channel, number(3), json!(words[2])) }
         }
@@ -157,7 +157,8 @@ fn parse_entries(line: &str) -> Vec<Entry> {
 }
 
 fn check(lines: &str) -> Checker {
-    let (mut checker, mut now) = (Checker::default(), Time::ZERO);
+    let mut checker = Checker::default();
+    let mut now = Time::ZERO;
     for (server, addr) in ["a", "b"].into_iter().enumerate() {
         let origin = format!("{addr}-1");
         checker.observe(now, &Entry::Started { server, addr: addr.into(), origin });
@@ -182,13 +183,13 @@ fn every_violation_is_detected() {
     for (promise, lines) in INVALID {
         let checker = check(lines);
         let is_detected = checker.violations.0.iter().any(|violation| violation.promise == *promise);
-        assert!(is_detected, "{promise:?} is broken by\n{lines}\nand the checker found {:?}", checker.violations);
+        assert!(is_detected, "expected a violation of {promise:?} in\n{lines}\nbut found {:?}", checker.violations);
         covered.insert(*promise);
     }
     // Covered by `diverging_lists_are_detected`.
     covered.insert(promises::AGREE);
     let uncovered: Vec<&Promise> = promises::ALL.iter().filter(|promise| !covered.contains(promise)).collect();
-    assert!(uncovered.is_empty(), "no record breaks {uncovered:?}");
+    assert!(uncovered.is_empty(), "no history violates {uncovered:?}");
 }
 
 #[test]
@@ -230,6 +231,6 @@ fn quotations_match_documentation() {
     for promise in promises::ALL.iter().chain(crate::durable::ledger::ALL) {
         let text = std::fs::read_to_string(docs.join(promise.document)).unwrap();
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        assert!(text.contains(promise.quote), "docs/{} does not say {:?}", promise.document, promise.quote);
+        assert!(text.contains(promise.quote), "docs/{} does not contain {:?}", promise.document, promise.quote);
     }
 }

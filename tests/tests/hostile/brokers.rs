@@ -101,9 +101,9 @@ fn corrupted_sessions_do_not_affect_other_clients() {
     run_attack(&Hub::with(PORTS), MEMORY_SLACK, |hub| {
         for (round, (protocol, seed)) in (0..1_000).zip(seeds.iter().cycle()) {
             let (mut bytes, mut socket) = (seed.to_vec(), Socket::connect(hub.port(protocol)));
-            noise(round, 4)
-                .chunks(2)
-                .for_each(|damage| bytes[usize::from(damage[0]) % seed.len()] ^= 1 << (damage[1] % 8));
+            for damage in noise(round, 4).chunks(2) {
+                bytes[usize::from(damage[0]) % seed.len()] ^= 1 << (damage[1] % 8);
+            }
             socket.send(bytes);
             socket.shutdown_write();
             socket.read_to_end();
@@ -118,7 +118,7 @@ fn client_that_never_acknowledges_is_disconnected() {
         let mut reader = Connect { properties: &[0x21, 0, 1], ..Connect::default() }.connect(hub);
         reader.subscribe("a", 1);
         let (mut writer, payload) = (Connect::default().connect(hub), "x".repeat(100_000));
-        assert!((0..1_000).any(|_| writer.publish("a", &payload, false) == 0x10), "it is still subscribed");
+        assert!((0..1_000).any(|_| writer.publish("a", &payload, false) == 0x10), "the reader is still subscribed");
         reader.message();
         assert_eq!(reader.expect(0xe0)[0], 0x97);
     });

@@ -109,7 +109,7 @@ fn malformed_json_is_rejected_without_disconnecting() {
                 assert_eq!(actual, *code, "{}", &body[..60]);
                 assert!(
                     message.len() < 300,
-                    "a refusal does not carry the attack back: {} bytes",
+                    "the error must not echo the input, but has {} bytes",
                     message.len()
                 );
             }
@@ -189,7 +189,7 @@ fn connection_without_first_command_times_out() {
             }
         }
         let elapsed = started.elapsed();
-        assert!(elapsed > Duration::from_millis(900), "cut after {elapsed:?}");
+        assert!(elapsed > Duration::from_millis(900), "disconnected after {elapsed:?}");
         for mut socket in silent {
             let lines = socket.read_lines_to_end();
             assert!(lines.last().is_some_and(|l| l.starts_with("* closing: timeout: ")), "{lines:?}");

@@ -43,17 +43,17 @@ fn resources_return_to_baseline_after_churn() {
     };
     // Warm up first: a newly started server may still be opening long-lived descriptors.
     round(&hub, 1_800);
-    let initial = settled("the first clients to go");
+    let initial = settled("the warm-up clients to disconnect");
     for n in 0..600 {
         round(&hub, n);
     }
-    let first = settled("the first rounds to end");
+    let first = settled("the first rounds to finish");
     let rss_first = hub.process().rss();
     let threads = hub.process().threads();
     for n in 600..1800 {
         round(&hub, n);
     }
-    let second = settled("the later rounds to end");
+    let second = settled("the later rounds to finish");
     assert_eq!(first, initial);
     assert_eq!(second, initial);
     // The blocking pool starts threads on demand and stops idle ones.
@@ -84,7 +84,7 @@ fn closed_client_list_is_bounded() {
         });
         watcher.call(&format!("publish batch {batch}")).ok();
     }
-    wait::until("all to be gone", || (hub.stat("clients") == 2).then_some(()));
+    wait::until("all clients to disconnect", || (hub.stat("clients") == 2).then_some(()));
     let closed = watcher.call("clients closed limit=20000");
     assert_eq!(closed.json()["clients"].as_array().unwrap().len(), 10_000);
 }

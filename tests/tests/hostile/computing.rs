@@ -31,7 +31,7 @@ fn light_requests_overtake_running_heavy_request() {
         let line = attackers[0].expect_line();
         assert!(line.starts_with(r#"{"re":"x","ok":{"data":19532821287"#), "{line:.60}");
     });
-    wait::until("the work to be forgotten", || (hub.stat("requests_open") == 0).then_some(()));
+    wait::until("the open requests to be dropped", || (hub.stat("requests_open") == 0).then_some(()));
 }
 
 /// Checks that another client's heavy request overtakes the backlog.
@@ -57,11 +57,11 @@ fn heavy_request_flood_leaves_capacity_for_others() {
         // more.
         let rejected =
             (0..11_000 - 8_500).filter(|_| flood.expect_line().contains(r#""code":"too-many""#)).count();
-        assert!(rejected > 2_200, "{rejected} were refused");
-        println!("11,000 heavy requests were taken or refused in {:?}", started.elapsed());
+        assert!(rejected > 2_200, "only {rejected} were rejected");
+        println!("11,000 heavy requests were accepted or rejected in {:?}", started.elapsed());
         assert_overtakes_backlog(hub);
     });
-    wait::until("the work to be forgotten", || (hub.stat("requests_open") == 0).then_some(()));
+    wait::until("the open requests to be dropped", || (hub.stat("requests_open") == 0).then_some(()));
 }
 
 #[test]
@@ -78,9 +78,9 @@ fn connections_from_one_host_share_request_quota() {
                 socket
             })
             .collect();
-        wait::until("the host's places to be taken", || (hub.stat("requests_open") > 2_000).then_some(()));
+        wait::until("the host to fill its request slots", || (hub.stat("requests_open") > 2_000).then_some(()));
         assert_overtakes_backlog(hub);
         drop(flood);
     });
-    wait::until("the work to be forgotten", || (hub.stat("requests_open") == 0).then_some(()));
+    wait::until("the open requests to be dropped", || (hub.stat("requests_open") == 0).then_some(()));
 }

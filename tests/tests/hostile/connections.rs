@@ -18,7 +18,7 @@ fn connection_flood_is_survived() {
                 });
             }
         });
-        wait::until("the flood to be over", || (hub.stat("clients") <= 3).then_some(()));
+        wait::until("the flood's clients to be removed", || (hub.stat("clients") <= 3).then_some(()));
     });
     // Logging is limited to ten lines per second, rather than one per connection.
     let logged = hub.log().len();
@@ -41,7 +41,7 @@ fn reset_storm_is_survived() {
             socket.reset();
             writer.call("publish storm boom").ok();
         }
-        wait::until("the storm to be over", || (hub.stat("clients") <= 4).then_some(()));
+        wait::until("the reset clients to be removed", || (hub.stat("clients") <= 4).then_some(()));
         assert_eq!(writer.call("who storm").rows().len(), 0);
     });
 }
@@ -64,7 +64,7 @@ fn client_limit_rejects_only_new_connections() {
     let mut last = clients.pop().unwrap();
     last.call("close").ok();
     assert_eq!(last.next_event(), None);
-    let mut next = wait::until("the room that was left", || {
+    let mut next = wait::until("the freed slot to be usable", || {
         let mut socket = hub.socket();
         socket.send("ping\n");
         (socket.expect_line() == "ok pong").then_some(socket)
@@ -88,7 +88,7 @@ fn flood_beyond_client_limit_spares_existing_clients() {
             held.drain(..held.len().saturating_sub(300));
         }
         drop(held);
-        wait::until("room again", || {
+        wait::until("new clients to be accepted again", || {
             let mut socket = Socket::try_connect(hub.addr()).ok()?;
             socket.try_send("ping\n").ok()?;
             (socket.line()? == "ok pong").then_some(())
@@ -112,7 +112,7 @@ fn tcp_keepalive_is_enabled() {
     });
     let ticks = u64::from_str_radix(&keepalive[3..], 16).unwrap();
     let seconds = ticks / rustix::param::clock_ticks_per_second();
-    assert!(seconds <= 60, "a silent peer is first asked after {seconds} s");
+    assert!(seconds <= 60, "the first keepalive probe is due in {seconds} s");
 }
 
 /// Formats an address as in /proc/net/tcp.

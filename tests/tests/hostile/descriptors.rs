@@ -12,7 +12,7 @@ fn client_limit_reserves_descriptors_for_server() {
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut held: Vec<Socket> = Vec::new();
         let rejection = loop {
-            assert!(held.len() < 128, "all were taken");
+            assert!(held.len() < 128, "no connection was rejected");
             let mut socket = hub.socket();
             socket.send("ping\n");
             let line = socket.expect_line();
@@ -25,7 +25,7 @@ fn client_limit_reserves_descriptors_for_server() {
         assert_eq!(held.len(), 62);
         assert!(rejection.contains("too-many") && rejection.contains("64"), "{rejection}");
         held.pop();
-        wait::until("room again", || {
+        wait::until("new clients to be accepted again", || {
             let mut socket = hub.socket();
             socket.try_send("ping\n").ok()?;
             (socket.line()? == "ok pong").then_some(())
@@ -40,13 +40,13 @@ fn descriptor_exhaustion_does_not_spin_accept_loop() {
     let hub = hub::builder().descriptor_limit(80).args(["--max-clients", "10000"]).start();
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut flood: Vec<Socket> = (0..200).map(|_| hub.socket()).collect();
-        wait::until("all descriptors to be taken", || (hub.process().descriptors() >= 78).then_some(()));
+        wait::until("the descriptors to be exhausted", || (hub.process().descriptors() >= 78).then_some(()));
         let before = hub.process().cpu_time();
         std::thread::sleep(Duration::from_secs(2)); // the measurement interval
         let used = hub.process().cpu_time() - before;
         assert!(used < Duration::from_millis(500), "the accept loop used {used:?} in 2 s");
         flood.clear();
-        wait::until("room again", || {
+        wait::until("new clients to be accepted again", || {
             let mut socket = Socket::try_connect(hub.addr()).ok()?;
             socket.try_send("ping\n").ok()?;
             (socket.line()? == "ok pong").then_some(())
@@ -72,14 +72,14 @@ fn full_log_device_does_not_stop_server() {
         .spawn()
         .unwrap();
     let info: serde_json::Value =
-        wait::until("the hub", || serde_json::from_str(&std::fs::read_to_string(&ready).ok()?).ok());
+        wait::until("the ready file", || serde_json::from_str(&std::fs::read_to_string(&ready).ok()?).ok());
     let addr = info["client_addr"].as_str().unwrap().parse().unwrap();
     for _ in 0..50 {
         let mut client = hubbub_tests::Client::connect(addr, Encoding::Json);
         client.call("publish ops hi").ok();
     }
     hubbub_tests::process::Process(child.id()).signal(rustix::process::Signal::TERM);
-    let status = wait::until("its end", || child.try_wait().unwrap());
+    let status = wait::until("the server to exit", || child.try_wait().unwrap());
     assert_eq!(status.code(), Some(0));
 }
 

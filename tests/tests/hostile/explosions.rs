@@ -30,7 +30,7 @@ fn many_wildcard_subscriptions_do_not_slow_publishing() {
         for mut client in clients {
             client.call("close").ok();
         }
-        wait::until("the patterns to be forgotten", || (hub.stat("patterns") == 0).then_some(()));
+        wait::until("the patterns to be removed", || (hub.stat("patterns") == 0).then_some(()));
     });
 }
 
@@ -103,7 +103,7 @@ fn request_flood_is_rejected_at_limit() {
             assert_eq!(code, "too-many");
         }
         let open = hub.stat("requests_open");
-        assert!((100..=1_100).contains(&open), "{open} requests of 1 kB wait within 1 MiB");
+        assert!((100..=1_100).contains(&open), "{open} pending requests of 1 kB with a limit of 1 MiB");
         // Other clients have their own quota.
         hub.client(Encoding::Json).call("request echo hi").ok();
         drop(provider);

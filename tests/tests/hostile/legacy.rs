@@ -72,10 +72,12 @@ fn reset_storm_leaks_no_clients() {
     let hub = with_legacy(&[]);
     run_attack(&hub, MEMORY_SLACK, |hub| {
         for _ in 0..300 {
-            PROTOCOLS.iter().for_each(|protocol| hub.legacy(protocol).reset());
+            for protocol in PROTOCOLS {
+                hub.legacy(protocol).reset();
+            }
         }
         // Only the canary and the client that fetches the stats remain.
-        wait::until("the clients to be gone", || (hub.stat("clients") <= 3).then_some(()));
+        wait::until("the reset clients to be removed", || (hub.stat("clients") <= 3).then_some(()));
     });
 }
 
@@ -88,5 +90,5 @@ fn connection_over_client_limit_is_closed_silently() {
         assert_eq!(hub.legacy("points").read_to_end(), b"");
         drop(held);
     });
-    wait::until("a place to be free", || (hub.legacy("points").read_to_end().len() == 81).then_some(()));
+    wait::until("a client slot to become free", || (hub.legacy("points").read_to_end().len() == 81).then_some(()));
 }

@@ -36,7 +36,7 @@ fn run_attack<T>(hub: &Hub, bound: u64, attack: impl FnOnce(&Hub) -> T) -> T {
     let report = canary.assert_healthy();
     assert!(growth <= bound, "grew by {} KiB, more than {} KiB", growth >> 10, bound >> 10);
     println!("{report:?}, grew by {} KiB", growth >> 10);
-    wait::until("a newcomer to be served", || {
+    wait::until("a new client to be served", || {
         let mut socket = hub.socket();
         socket.try_send("ping\n").ok()?;
         (socket.line()? == "ok pong").then_some(())

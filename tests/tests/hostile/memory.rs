@@ -140,11 +140,11 @@ fn combined_load_respects_memory_limit_and_is_released() {
             attackers.extend(clients);
             rejections += rejected;
             let (used, peak) = (hub.stat("memory_bytes") >> 20, hub.process().peak_rss() >> 20);
-            println!("{name}: {rejected} refused, {used} MiB used, at most {peak} MiB resident");
+            println!("{name}: {rejected} rejected, {used} MiB used, peak RSS {peak} MiB");
         }
     }
     let peak = hub.process().peak_rss();
-    assert!(peak < LIMIT, "the hub took {} MiB", peak >> 20);
+    assert!(peak < LIMIT, "peak RSS was {} MiB", peak >> 20);
     assert!(rejections > 0);
     // A client with modest needs is still served.
     let mut other = hub.client(Encoding::Json);
@@ -152,6 +152,6 @@ fn combined_load_respects_memory_limit_and_is_released() {
     other.call("create kept by somebody").ok();
     println!("{:?}", canary.assert_healthy());
     drop(attackers);
-    wait::until("the memory to be free again", || (hub.stat("memory_bytes") < before + MEMORY_SLACK).then_some(()));
-    assert_eq!(patterns(&hub, 9).1, 0, "refused although there is room again");
+    wait::until("the memory to be released", || (hub.stat("memory_bytes") < before + MEMORY_SLACK).then_some(()));
+    assert_eq!(patterns(&hub, 9).1, 0, "rejected although memory was released");
 }

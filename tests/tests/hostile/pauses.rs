@@ -16,7 +16,7 @@ fn suspended_server_resumes_without_loss() {
     }
     let mut new_client = hub.socket();
     new_client.send("ping\n");
-    assert_eq!(new_client.line_within(Duration::from_millis(1500)), None, "it stands still");
+    assert_eq!(new_client.line_within(Duration::from_millis(1500)), None, "the server is suspended");
     hub.process().resume();
     for _ in 0..500 {
         writer.reply("publish").ok();
@@ -36,7 +36,7 @@ fn heartbeats_survive_server_suspension() {
     hub.process().pause();
     let paused = std::time::Instant::now();
     let _ = client.socket().line_within(Duration::from_millis(4500));
-    assert!(paused.elapsed() >= Duration::from_secs(3), "longer than three heartbeats");
+    assert!(paused.elapsed() >= Duration::from_secs(3), "the pause must exceed three heartbeats");
     hub.process().resume();
     client.call("ping").ok();
 }
@@ -64,5 +64,5 @@ fn server_killed_under_load_closes_connections_and_restarts() {
         while reader.socket().line_or_eof().is_some() {}
     }
     let hub = hub::builder().data_dir(data.path()).listen(addr).start();
-    wait::until("an answer", || hub.client(Encoding::Text).call("ping").lines().first().cloned());
+    wait::until("a reply", || hub.client(Encoding::Text).call("ping").lines().first().cloned());
 }

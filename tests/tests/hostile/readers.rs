@@ -27,14 +27,14 @@ fn stalled_reader_is_disconnected_at_queue_limit() {
         let mut sent = 0;
         let deadline = Instant::now() + Duration::from_secs(30);
         while hub.stat("slow_consumers") == 0 {
-            assert!(Instant::now() < deadline, "not cut after {sent} messages of 4 kB");
+            assert!(Instant::now() < deadline, "still connected after {sent} messages of 4 kB");
             for _ in 0..50 {
                 writer.call(&format!("publish flood {payload}")).ok();
                 sent += 1;
-                assert_eq!(healthy.event().get("seq"), sent, "the neighbour lost something");
+                assert_eq!(healthy.event().get("seq"), sent, "the healthy subscriber lost a message");
             }
         }
-        assert!(sent * 4000 > 1 << 20, "cut after {sent} messages, before its limit");
+        assert!(sent * 4000 > 1 << 20, "disconnected after {sent} messages, below the queue limit");
         let closed = healthy.call("clients closed");
         let rows = closed.json()["clients"].as_array().unwrap().clone();
         let is_slow_consumer = |row: &Value| row["reason"].as_str().is_some_and(|r| r.contains("slow-consumer"));
@@ -62,7 +62,7 @@ fn stalled_reader_is_disconnected_after_stall_timeout() {
         for _ in 0..120 {
             writer.call(&format!("publish flood {payload}")).ok();
         }
-        wait::until("the slow consumer to be cut", || (hub.stat("slow_consumers") == 1).then_some(()));
+        wait::until("the slow consumer to be disconnected", || (hub.stat("slow_consumers") == 1).then_some(()));
         let closed = writer.call("clients closed").json().to_string();
         assert!(closed.contains(" 1 s"), "the reason names the configured timeout: {closed}");
         drop(slow);
@@ -102,7 +102,7 @@ fn stalled_readers_stay_within_total_queue_limits() {
         let deadline = Instant::now() + Duration::from_secs(60);
         let mut sent = 0;
         while hub.stat("slow_consumers") < READERS {
-            assert!(Instant::now() < deadline, "{} cut after {sent} messages", hub.stat("slow_consumers"));
+            assert!(Instant::now() < deadline, "{} disconnected after {sent} messages", hub.stat("slow_consumers"));
             for _ in 0..10 {
                 writer.call(&format!("publish flood {payload}")).ok();
                 sent += 1;
@@ -123,7 +123,7 @@ fn pipelined_large_replies_do_not_delay_others() {
     run_attack(&hub, MEMORY_SLACK, |hub| {
         let mut greedy = hub.socket();
         greedy.send("clients all\n".repeat(6_000));
-        wait::until("the greedy one to be cut", || (hub.stat("slow_consumers") == 1).then_some(()));
+        wait::until("the greedy client to be disconnected", || (hub.stat("slow_consumers") == 1).then_some(()));
     });
 }
 
@@ -151,7 +151,7 @@ fn client_ignoring_replies_is_disconnected() {
             // The hub may stop reading from this client instead, in which case the stall timeout
             // applies.
             while hub.stat("slow_consumers") == before {
-                assert!(Instant::now() < deadline, "{command}: never cut");
+                assert!(Instant::now() < deadline, "{command}: never disconnected");
                 let _ = socket.try_send(&batch);
             }
         }

@@ -37,7 +37,7 @@ fn invalid_command_is_rejected_with_hint() {
         ("GET /v1/history", "", 40000, "channel"),
         ("GET /v1/history?channel=ops&last=3", "", 40000, "limit"),
         ("POST /v1/history", "[]", 40024, "object"),
-        ("POST /v1/history", r#"{"op":"shutdown"}"#, 40024, "twice"),
+        ("POST /v1/history", r#"{"op":"shutdown"}"#, 40024, "duplicate key"),
         ("POST /v1/shutdown", "", 40301, "admin"),
         ("GET /v1/whois?name=nobody", "", 40401, "nobody"),
     ] {

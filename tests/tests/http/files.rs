@@ -6,7 +6,7 @@ use serde_json::json;
 
 /// Downloads the attachment at `url`, and returns the response head and body.
 fn download(hub: &Hub, url: &str) -> (String, Vec<u8>) {
-    let path = &url[url.find("/file/").expect("an address of the hub")..];
+    let path = &url[url.find("/file/").expect("an attachment URL")..];
     let mut socket = hub.socket();
     socket.send(format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"));
     (head(&mut socket), socket.read_to_end())

@@ -169,7 +169,8 @@ fn web_client_is_gzipped_when_accepted() {
     socket.send(format!("GET /static/hubbub.css HTTP/1.1\r\n{headers}\r\n\r\n"));
     assert!(head(&mut socket).contains("Content-Encoding: gzip"));
 
-    let (compressed, mut text) = (socket.read_to_end(), String::new());
+    let compressed = socket.read_to_end();
+    let mut text = String::new();
     flate2::read::GzDecoder::new(&compressed[..]).read_to_string(&mut text).expect("gzip");
     assert!(text == plain.body && compressed.len() < text.len() / 2);
 }
@@ -203,7 +204,7 @@ fn abandoned_polls_leak_no_clients() {
         poll.shrink_receive_buffer();
         poll.reset();
     }
-    hubbub_tests::wait::until("the polls to end", || {
+    hubbub_tests::wait::until("the polling clients to be removed", || {
         let listed = request_on(&mut publisher, "GET /v1/clients", &[], "").body;
         (!listed.contains("json-stream")).then_some(())
     });

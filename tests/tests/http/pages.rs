@@ -76,7 +76,7 @@ fn request_split_across_reads_is_parsed() {
         // A round trip on another connection ensures that the hub has read the first half.
         hub.client(Encoding::Json).call("ping").ok();
         socket.send(&request[split..]);
-        assert_eq!(hubbub_tests::http::read(&mut socket).ok()["message"], "hi", "cut at {split}");
+        assert_eq!(hubbub_tests::http::read(&mut socket).ok()["message"], "hi", "split at {split}");
     }
 }
 
@@ -110,11 +110,11 @@ fn browser_gets_web_client_on_any_channel_path() {
     }
     let script = hub.http("GET /static/lib/dom.js", &[], "");
     assert!(script.head.contains("text/javascript"), "{script:?}");
-    let etag = script.head.lines().find_map(|line| line.strip_prefix("Etag: ")).expect("a version");
+    let etag = script.head.lines().find_map(|line| line.strip_prefix("Etag: ")).expect("an ETag");
     assert_eq!(hub.http("GET /static/lib/dom.js", &[&format!("If-None-Match: {etag}")], "").status, 304);
     assert_eq!(hub.http("GET /static/nothing.js", &[], "").code(), 40401);
     for path in ["/", "/ops"] {
-        assert!(hub.http(&format!("GET {path}"), &[], "").body.contains("curl -d"), "programs get a hint");
+        assert!(hub.http(&format!("GET {path}"), &[], "").body.contains("curl -d"), "other clients get a usage hint");
     }
     assert!(hub.http("GET /metrics", &[], "").body.contains("\nhubbub_clients "));
     assert_eq!(hub.http("GET /metrics", &["Origin: http://evil.example"], "").status, 403);

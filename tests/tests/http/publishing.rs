@@ -26,11 +26,11 @@ fn publish_reaches_every_kind_of_subscriber() {
     request_on(&mut keep_alive, "PUT /ops", &["Authorization: Basic YmFja3VwOg=="], "1").ok();
     request_on(&mut keep_alive, "PUT /ops", &[], "2").ok();
     assert_eq!(text_client.line(), "[ops] backup: 1");
-    assert!(text_client.line().starts_with("[ops] anon-"), "the next request names nobody");
+    assert!(text_client.line().starts_with("[ops] anon-"), "the next request must be anonymous");
     let event = json_client.event();
     assert_eq!(event.get("headers"), &json!({"title": "db1", "priority": "4", "tags": "warning, disk"}));
     let line: serde_json::Value = serde_json::from_str(&lines.expect_line()).expect("JSON");
-    assert_eq!(line, reply, "the stream and the response show the same");
+    assert_eq!(line, reply, "the stream event must equal the response");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn invalid_requests_are_rejected_with_ntfy_codes() {
         let response = hub.http(request_line, headers, body);
         assert_eq!(response.code(), code, "{request_line} {headers:?}: {response:?}");
         let keys: Vec<_> = response.json().as_object().expect("an object").keys().cloned().collect();
-        assert_eq!(keys, ["code", "error", "http"], "clients take no others");
+        assert_eq!(keys, ["code", "error", "http"], "ntfy clients reject other keys");
     }
     assert!(hub.http("GET /a/json?poll=1", &[], "").body.is_empty(), "nothing was published");
 }

@@ -10,7 +10,7 @@ fn next_event(lines: &mut Socket) -> Value {
 fn remaining_messages(lines: &mut Socket) -> Vec<String> {
     let rest = lines.read_lines_to_end();
     let messages = rest.iter().map(|line| serde_json::from_str::<Value>(line).expect("JSON"));
-    messages.map(|message| message["message"].as_str().expect("a text").to_owned()).collect()
+    messages.map(|message| message["message"].as_str().expect("a string").to_owned()).collect()
 }
 
 #[test]
@@ -20,7 +20,7 @@ fn json_sse_and_raw_streams_have_expected_format() {
         ["json", "sse", "raw"].map(|kind| hub.stream(&format!("/a,b/{kind}"), &[]));
     let open = next_event(&mut lines);
     assert_eq!((&open["event"], &open["topic"]), (&json!("open"), &json!("a,b")));
-    assert!(events.expect_line().starts_with("id: "), "where to begin after an interruption");
+    assert!(events.expect_line().starts_with("id: "), "expected a cursor to resume from");
     assert_eq!(events.expect_line(), "event: open");
     assert!(events.expect_line().starts_with("data: {"));
     assert_eq!((events.expect_line(), raw.expect_line()), (String::new(), String::new()));
@@ -52,7 +52,7 @@ fn stream_resumes_after_last_received_message() {
     assert_eq!(after(&ids[2]), ["3", "4", "5"]);
     assert_eq!(after("all"), ["0", "1", "2", "3", "4", "5"]);
     assert_eq!((after("10m").len(), after("latest")), (6, vec!["4".to_owned(), "5".to_owned()]));
-    assert_eq!(after("zzzzzzzzzzzz").len(), 6, "an id of another server");
+    assert_eq!(after("zzzzzzzzzzzz").len(), 6, "an id from another server");
     assert_eq!((after("none").len(), after("4000000000").len()), (0, 0));
     let last = format!("Last-Event-ID: {}", ids[4]);
     let mut events = hub.stream("/a,b/sse", &[&last]);

@@ -12,7 +12,7 @@ fn ntfy_package_publishes_text_and_files() {
     let photo = photo.to_str().unwrap();
     let hub = Hub::start();
     let Some(sent) = node("publish.js", &[&url(&hub, ""), photo]) else { return };
-    let [text, file] = &sent.finish().json()[..] else { panic!("two replies") };
+    let [text, file] = &sent.finish().json()[..] else { panic!("expected two replies") };
     assert_eq!((&text["title"], &text["message"]), (&json!("Door"), &json!("It is open")));
     assert_eq!((&text["priority"], &text["tags"]), (&json!(4), &json!(["door", "warning"])));
     assert_eq!((&text["actions"][0]["clear"], &text["actions"][1]["method"]), (&json!(true), &json!("PUT")));

@@ -159,7 +159,7 @@ fn auth_status_indicates_whether_login_is_required() {
             // Home Assistant fails on any other key.
             let keys: Vec<String> = response.json().as_object().unwrap().keys().cloned().collect();
             assert_eq!(keys, ["code", "error", "http"]);
-            assert!(!response.head.contains("WWW-Authenticate"), "it opens a window in browsers");
+            assert!(!response.head.contains("WWW-Authenticate"), "browsers would show a login dialog");
         }
     }
 }

@@ -22,7 +22,7 @@ fn metrics_pass_promtool_lint() {
     let metrics = Hub::start().http("GET /metrics", &[], "").body;
     // promtool reads only the Prometheus text format, in which a counter's metadata lines also have
     // the `_total` suffix.
-    let mut metrics = metrics.strip_suffix("# EOF\n").expect("OpenMetrics").to_owned();
+    let mut metrics = metrics.strip_suffix("# EOF\n").expect("missing OpenMetrics terminator").to_owned();
     for line in metrics.clone().lines() {
         if let Some(name) = line.strip_prefix("# TYPE ").and_then(|line| line.strip_suffix(" counter")) {
             metrics = metrics.replace(&format!(" {name} "), &format!(" {name}_total "));
@@ -50,6 +50,6 @@ fn alerts_and_dashboard_reference_existing_metrics() {
         let referenced =
             names(&std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join(file)).unwrap());
         let unknown: Vec<_> = referenced.difference(&exported).collect();
-        assert!(!referenced.is_empty() && unknown.is_empty(), "{file} asks for {unknown:?}");
+        assert!(!referenced.is_empty() && unknown.is_empty(), "{file} references unknown metrics: {unknown:?}");
     }
 }

@@ -117,11 +117,13 @@ fn disconnect_cancels_pending_request() {
     // Several minutes of work for the single worker, far beyond the wait's timeout.
     let hub = super::with_legacy_options("blob", &["--workers", "1", "--max-fibonacci", "5000000"]);
     let mut sockets: Vec<Socket> = (0..300).map(|_| hub.legacy("blob")).collect();
-    sockets.iter_mut().for_each(|socket| socket.send(framed(r#"{"fibonacci": 5000000}"#)));
-    wait::until("the requests to wait", || (hub.stat("requests_open") > 150).then_some(()));
+    for socket in &mut sockets {
+        socket.send(framed(r#"{"fibonacci": 5000000}"#));
+    }
+    wait::until("the requests to be queued", || (hub.stat("requests_open") > 150).then_some(()));
     drop(sockets);
     let drained = wait::within(wait::DEFAULT_TIMEOUT, || (hub.stat("requests_open") == 0).then_some(()));
-    assert!(drained.is_some(), "{} are still worked on", hub.stat("requests_open"));
+    assert!(drained.is_some(), "{} requests are still open", hub.stat("requests_open"));
 }
 
 #[test]
@@ -143,8 +145,10 @@ fn half_closed_client_receives_response() {
 fn concurrent_requests_are_all_served_fairly() {
     let hub = super::with_legacy_options("blob", &["--workers", "1"]);
     let mut heavy: Vec<Socket> = (0..60).map(|_| hub.legacy("blob")).collect();
-    heavy.iter_mut().for_each(|socket| socket.send(framed(HEAVY)));
-    wait::until("the requests to wait", || (hub.stat("requests_open") > 40).then_some(()));
+    for socket in &mut heavy {
+        socket.send(framed(HEAVY));
+    }
+    wait::until("the requests to be queued", || (hub.stat("requests_open") > 40).then_some(()));
     // A short request does not wait for the whole backlog.
     assert_eq!(call(&hub, r#"{"factor": 18446744030759878681}"#), "[4294967291, 4294967291]");
     assert!(hub.stat("requests_open") > 10);
@@ -214,11 +218,11 @@ fn blob_clients_appear_in_client_list() {
         let all = reply.json()["clients"].as_array().unwrap().clone();
         all.into_iter().find(|client| client["encoding"] == "blob")
     };
-    let open = wait::until("the client to be seen", || list(&mut ann, "open"));
+    let open = wait::until("the client to be listed as open", || list(&mut ann, "open"));
     assert_eq!(open["port"], blob.local_addr().port());
     blob.send("{}");
     blob.read_to_end();
-    let closed = wait::until("the client to be remembered", || list(&mut ann, "closed"));
+    let closed = wait::until("the client to be listed as closed", || list(&mut ann, "closed"));
     assert_eq!((&closed["client_id"], &closed["reason"]), (&open["client_id"], &"answered".into()));
 }
 
@@ -242,7 +246,7 @@ fn drain_closes_listener_and_finishes_pending_requests() {
     other.send("request fibonacci 1000000\n".repeat(20));
     let mut pending = hub.legacy("blob");
     pending.send(framed(HEAVY));
-    wait::until("the request to be taken", || {
+    wait::until("the request to be accepted", || {
         service_row(&hub, "fibonacci").contains("requests=21").then_some(())
     });
     hub.terminate();
@@ -251,7 +255,7 @@ fn drain_closes_listener_and_finishes_pending_requests() {
     assert_eq!(
         (response.len(), response.last()),
         (4 + HEAVY_DIGITS, Some(&b'5')),
-        "F(1000000), once, and nothing more"
+        "expected F(1000000) and nothing else"
     );
     drop((blob, pending, other));
     assert!(hub.wait_exit_within(Duration::from_secs(60)).success());

@@ -69,14 +69,14 @@ fn full_session_produces_events_and_report() {
     assert_eq!(client.expect_line(), "run_tests");
     client.send("start\nhb\nsend_stats:12.5:0.5\nsend_stats:7.5:1.5\nfile_roll\nfile_roll\nhb\n");
     client.send("done\n");
-    assert_eq!(client.read_to_end(), b"", "the server closes, and nothing else was answered");
+    assert_eq!(client.read_to_end(), b"", "the server must close without further output");
 
     let mut events = Vec::new();
     let mut from = None;
     let report: Report = loop {
         let (sender, channel, data) = watcher.next_message();
         let run = channel.split('.').nth(1).unwrap().to_owned();
-        assert_eq!(*from.get_or_insert(sender.clone()), sender, "the client's own name on the hub");
+        assert_eq!(*from.get_or_insert(sender.clone()), sender, "all events must come from the same client");
         if data["event"] == "report" {
             assert_eq!(channel, format!("fleet.{run}.report"));
             break serde_json::from_value(data).unwrap();
@@ -128,7 +128,7 @@ fn lines_may_be_fragmented_and_end_in_crlf() {
     assert_eq!(client.read_to_end(), b"");
     let report = watcher.report();
     assert_eq!(report.clients[1].file_mb, Some(21.25));
-    assert_eq!((report.passed, report.aborted), (2, 0), "who is done passes, started or not");
+    assert_eq!((report.passed, report.aborted), (2, 0), "`done` passes with or without `start`");
 }
 
 #[test]
@@ -146,7 +146,9 @@ fn sixth_client_is_queued_until_slot_is_free() {
     // Queued clients are exempt from the idle timeout.
     let deadline = Instant::now() + Duration::from_millis(5500);
     while Instant::now() < deadline {
-        active.iter_mut().for_each(|client| client.send("hb\n"));
+        for client in &mut active {
+            client.send("hb\n");
+        }
         assert_eq!(waiting[0].line_within(Duration::from_millis(300)), None);
     }
     drop(waiting.remove(1));
@@ -165,7 +167,7 @@ fn sixth_client_is_queued_until_slot_is_free() {
     let report = watcher.report();
     assert_eq!(report.clients.iter().map(|c| c.id).collect::<Vec<_>>(), (100..107).collect::<Vec<_>>());
     assert_eq!((report.passed, report.aborted), (1, 6));
-    assert!(report.clients[5].reason.contains("no line came within 5 s"), "{report:?}");
+    assert!(report.clients[5].reason.contains("no line received within 5 s"), "{report:?}");
 }
 
 #[test]
@@ -207,8 +209,8 @@ fn invalid_lines_are_ignored_without_ending_run() {
     let report = watcher.report();
     let row = &report.clients[0];
     assert_eq!((row.status, row.cpu_percent, row.files), (Status::Pass, None, 0));
-    let log = hub.wait_for_log("makes no sense: get_cid comes first");
-    assert!(!log.contains("\x1b[2J"), "nothing of it moves a cursor");
+    let log = hub.wait_for_log("invalid line from fleet client: get_cid must be sent first");
+    assert!(!log.contains("\x1b[2J"), "escape sequences must not reach the log");
 }
 
 #[test]
@@ -220,7 +222,7 @@ fn input_from_queued_client_is_processed_on_admission() {
     let mut waiting = [hub.legacy("fleet"), hub.legacy("fleet")];
     for socket in &mut waiting {
         socket.send(session);
-        wait::until("its place", || (watcher.wait_for("waiting")["event"] == "waiting").then_some(()));
+        wait::until("the client to be queued", || (watcher.wait_for("waiting")["event"] == "waiting").then_some(()));
     }
     // One client half-closes its connection while queued.
     waiting[1].shutdown_write();
@@ -255,7 +257,7 @@ fn invalid_line_flood_spares_log_and_other_clients() {
     assert_eq!(bad.expect_line(), "run_tests");
     good.send("ready\n");
     assert_eq!(good.expect_line(), "run_tests");
-    let lines = hub.wait_for_log("makes no sense").lines().filter(|line| line.contains("makes no sense")).count();
+    let lines = hub.wait_for_log("invalid line from fleet client").lines().filter(|line| line.contains("invalid line from fleet client")).count();
     assert!((1..200).contains(&lines), "{lines} lines");
 }
 
@@ -291,7 +293,7 @@ fn idle_client_is_disconnected() {
     let mut joined = join(&hub, 100);
     partial.send("get");
     assert_eq!(silent.read_to_end(), b"");
-    assert_eq!(partial.read_to_end(), b"", "an unfinished line is no sign of life");
+    assert_eq!(partial.read_to_end(), b"", "a partial line must not reset the idle timeout");
     assert_eq!(joined.read_to_end(), b"");
     assert!(started.elapsed() >= Duration::from_millis(500), "{:?}", started.elapsed());
     let report = watcher.report();
@@ -320,7 +322,9 @@ fn each_run_has_own_report_and_restarts_ids() {
     }
     runs.dedup();
     assert_eq!(runs.len(), 3, "{runs:?}");
-    runs.iter().for_each(|run| assert!(report_files(&hub, run).0.starts_with("Fleet run ")));
+    for run in &runs {
+        assert!(report_files(&hub, run).0.starts_with("Fleet run "));
+    }
     let history = hub.client(Encoding::Json).call("history fleet.reports").json().clone();
     assert_eq!(history["messages"].as_array().map(Vec::len), Some(3));
     let mut client = hub.client(Encoding::Text);
@@ -333,12 +337,12 @@ fn each_run_has_own_report_and_restarts_ids() {
 fn report_is_published_when_directory_is_unwritable() {
     let hub = with_legacy("fleet");
     let mut watcher = Watcher::new(&hub);
-    std::fs::write(hub.data_dir().join("fleet"), "a file where the folder should be").unwrap();
+    std::fs::write(hub.data_dir().join("fleet"), "a file where the directory should be").unwrap();
     let mut client = join(&hub, 100);
     client.send("done\n");
     assert_eq!(client.read_to_end(), b"");
     assert_eq!(watcher.report().passed, 1);
-    hub.wait_for_log("but not on the disk");
+    hub.wait_for_log("but not written to disk");
     let _next = join(&hub, 100);
 }
 
@@ -402,7 +406,7 @@ fn concurrent_clients_are_served_and_reported_in_order() {
             "report" => break serde_json::from_value(data).unwrap(),
             _ => {}
         }
-        assert!((0..=5).contains(&active), "{active} at once");
+        assert!((0..=5).contains(&active), "{active} clients are active");
     };
     assert_eq!((ended, report.clients.len()), (CLIENTS + 1, CLIENTS + 1), "the report comes last");
     assert_eq!(report.passed, CLIENTS as u64 / 2 + 1);

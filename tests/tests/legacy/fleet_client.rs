@@ -51,7 +51,7 @@ impl ScratchDir {
     pub fn assert_empty(&self) {
         let entries = || std::fs::read_dir(self.path()).unwrap().flatten().map(|e| e.path()).collect::<Vec<_>>();
         let clean = wait::within(wait::DEFAULT_TIMEOUT, || entries().is_empty().then_some(()));
-        assert!(clean.is_some(), "{:?} is left", entries());
+        assert!(clean.is_some(), "left behind: {:?}", entries());
     }
 }
 
@@ -87,7 +87,7 @@ fn client_writes_files_and_passes() {
     let (hub, scratch) = (with_legacy("fleet"), ScratchDir::new());
     let mut watcher = Watcher::new(&hub);
     let mut program = start_client(&hub, &scratch, scratch.seconds(6));
-    program.wait_for_stderr("started: writing into");
+    program.wait_for_stderr("started: writing to");
     let largest = wait::until("a file", || {
         let dir = std::fs::read_dir(scratch.path()).unwrap().flatten().next()?;
         let files = std::fs::read_dir(dir.path()).ok()?.flatten();
@@ -98,7 +98,7 @@ fn client_writes_files_and_passes() {
     let summary = finished.ok().strip_prefix("client 100 done: ").and_then(|summary| summary.split_once(" s,"));
     let ran: f64 = summary.unwrap_or_else(|| panic!("{finished:?}")).0.parse().unwrap();
     for expected in ["id 100 from", "file 1 is full", "heartbeat", "cpu", "done"] {
-        assert!(finished.stderr.contains(expected), "no {expected}: {finished:?}");
+        assert!(finished.stderr.contains(expected), "missing {expected:?}: {finished:?}");
     }
     let report = watcher.report();
     let row = &report.clients[0];
@@ -115,7 +115,7 @@ fn client_writes_files_and_passes() {
     let runs = hubbub(&hub, ["fleet", "runs"]);
     assert!(runs.ok().lines().nth(1).is_some_and(|line| line.starts_with(&report.run)), "{runs:?}");
     assert_eq!(hubbub(&hub, ["fleet", "runs", "--json"]).json().len(), 1);
-    assert!(hubbub(&hub, ["fleet", "report", "nope"]).failed(1).contains("remembers no run nope"));
+    assert!(hubbub(&hub, ["fleet", "report", "nope"]).failed(1).contains("no report for run nope"));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn client_is_compatible_with_original_coordinator() {
     drop(coordinator);
     let finished = program.finish();
     assert!(finished.ok().contains("client 107 done"), "{finished:?}");
-    assert!(finished.stderr.contains("makes no sense here: what is this"), "{finished:?}");
+    assert!(finished.stderr.contains("unexpected line from the coordinator: what is this"), "{finished:?}");
     scratch.assert_empty();
 }
 
@@ -190,10 +190,10 @@ fn invalid_options_are_rejected_before_connecting() {
         assert!(finished.failed(2).contains(message), "{extra_args:?}: {finished:?}");
         scratch.assert_empty();
     };
-    assert_rejected(&["--chunk-size", "9"], "--chunk-size starts at 10");
+    assert_rejected(&["--chunk-size", "9"], "--chunk-size must be at least 10");
     assert_rejected(&["--chunk-size", "60"], "larger than its file");
     assert_rejected(&["--chunk-size", "ten"], "invalid value 'ten'");
-    assert_rejected(&["--runtime", "0"], "it must be more than 0");
+    assert_rejected(&["--runtime", "0"], "must be greater than 0");
     assert_rejected(&["--runtime", "1ms"], "do not fit into 1ms");
     let absent = scratch.path().join("absent");
     assert_rejected(&["--dir", absent.to_str().unwrap()], "cannot be used multiple times");
@@ -223,9 +223,9 @@ fn at_option_may_precede_subcommand_and_is_client_only() {
     let client =
         run(&["client", "--chunk-size", "10", "--file-size", "10", "--runtime", "60", "--dir", dir]);
     assert!(client.failed(3).contains(&format!("no coordinator at {addr}")), "{client:?}");
-    assert!(run(&["demo"]).failed(2).contains("a coordinator of its own"));
-    assert!(run(&["report"]).failed(2).contains("which --server names"));
-    assert!(run(&["runs"]).failed(2).contains("which --server names"));
+    assert!(run(&["demo"]).failed(2).contains("its own coordinator"));
+    assert!(run(&["report"]).failed(2).contains("use --server"));
+    assert!(run(&["runs"]).failed(2).contains("use --server"));
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn killed_client_is_aborted_and_writer_cleans_up() {
     let writer = writer_of(program.process());
     program.process().signal(Signal::KILL);
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
-    wait::until("the writer to end", || (!writer.is_alive()).then_some(()));
+    wait::until("the writer to exit", || (!writer.is_alive()).then_some(()));
     scratch.assert_empty();
 }
 
@@ -252,7 +252,7 @@ fn client_cleans_up_on_sigterm_and_sigint() {
         program.process().signal(signal);
         let finished = program.finish();
         assert!(
-            finished.failed(code).contains("all is cleaned up") && finished.stderr.contains("stopped by SIG")
+            finished.failed(code).contains("cleanup complete") && finished.stderr.contains("stopped by SIG")
         );
         assert!(!writer.is_alive());
         assert_eq!(watcher.report().clients[0].status, Status::Aborted);
@@ -268,7 +268,7 @@ fn client_stops_writing_when_coordinator_is_killed() {
     let writer = writer_of(program.process());
     hub.kill();
     let finished = program.finish();
-    assert!(finished.failed(3).contains("the coordinator went away"), "{finished:?}");
+    assert!(finished.failed(3).contains("the coordinator disconnected"), "{finished:?}");
     assert!(!writer.is_alive());
     scratch.assert_empty();
 }
@@ -284,16 +284,16 @@ fn writer_pauses_and_resumes_with_client() {
     let paused = writer.bytes_written();
     // The writer blocks after at most eight more chunks, plus the one in progress.
     let mut last = (paused, Instant::now());
-    wait::until("the writer to stand still", || {
+    wait::until("the writer to block", || {
         let now = writer.bytes_written();
-        assert!(now < paused + 100_000_000, "{} bytes since the client stands still", now - paused);
+        assert!(now < paused + 100_000_000, "{} bytes written since the client was suspended", now - paused);
         if now > last.0 {
             last = (now, Instant::now());
         }
         (last.1.elapsed() > Duration::from_millis(700)).then_some(())
     });
     program.process().resume();
-    wait::until("the writer to go on", || (writer.bytes_written() > last.0).then_some(()));
+    wait::until("the writer to resume", || (writer.bytes_written() > last.0).then_some(()));
     assert!(program.finish().ok().starts_with("client 100 done: "));
     assert_eq!(watcher.report().clients[0].status, Status::Pass);
     scratch.assert_empty();
@@ -344,7 +344,7 @@ fn hung_writer_fails_run_and_is_cleaned_up() {
     writer.pause();
     let finished = program.finish();
     let stderr = finished.failed(2);
-    assert!(stderr.contains("the writer did not end within 10 s after its time: a disk that hangs?"), "{stderr}");
+    assert!(stderr.contains("the writer did not stop within 10 s after its run time ended"), "{stderr}");
     assert!(!writer.is_alive());
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
     scratch.assert_empty();
@@ -361,7 +361,7 @@ fn short_final_interval_produces_no_stats_sample() {
     loop {
         match &*coordinator.line() {
             "done\n" => break,
-            "" => panic!("no done"),
+            "" => panic!("connection closed before `done`"),
             line => stats += usize::from(line.starts_with("send_stats:")),
         }
     }
@@ -384,7 +384,7 @@ fn failures_before_first_write_are_reported_accurately() {
     let finished = closed.finish();
     let stderr = finished.failed(3);
     assert!(
-        stderr.contains("nothing was written: it is no coordinator") && !stderr.contains("stopped"),
+        stderr.contains("nothing was written: it is not a coordinator") && !stderr.contains("stopped"),
         "{stderr}"
     );
 
@@ -392,14 +392,14 @@ fn failures_before_first_write_are_reported_accurately() {
     let mut coordinator = FakeCoordinator::accept(&listener);
     coordinator.send("SSH-2.0-OpenSSH\n");
     let finished = other.finish();
-    assert!(finished.failed(3).contains("no coordinator at") && finished.stderr.contains("it said SSH-2.0"));
+    assert!(finished.failed(3).contains("no coordinator at") && finished.stderr.contains("unexpected response SSH-2.0"));
 
     let mut waiting = start();
     let coordinator = FakeCoordinator::accept(&listener);
     waiting.wait_for_stderr("waiting in line");
     drop(coordinator);
     let finished = waiting.finish();
-    assert!(finished.failed(3).contains("while this client waited in line"), "{finished:?}");
+    assert!(finished.failed(3).contains("while this client was queued"), "{finished:?}");
     scratch.assert_empty();
 }
 
@@ -411,7 +411,7 @@ fn killed_writer_fails_client() {
     program.wait_for_stderr("started");
     writer_of(program.process()).signal(Signal::KILL);
     let finished = program.finish();
-    assert!(finished.failed(2).contains("ended from outside, with signal 9"), "{finished:?}");
+    assert!(finished.failed(2).contains("terminated unexpectedly with signal 9"), "{finished:?}");
     assert_eq!(watcher.report().clients[0].status, Status::Aborted);
     scratch.assert_empty();
 }
@@ -454,6 +454,6 @@ fn writer_rejects_non_empty_directory() {
     let mut command = hubbub_command();
     command.args(["fleet", "writer"]).arg(scratch.path()).args(["10", "20", "1000000"]);
     let finished = Program::start(command).finish();
-    assert!(finished.failed(2).contains("fresh folder"), "{finished:?}");
+    assert!(finished.failed(2).contains("requires an empty directory"), "{finished:?}");
     assert_eq!(std::fs::read_to_string(scratch.path().join("precious")).unwrap(), "data");
 }

@@ -32,11 +32,13 @@ fn demo_runs_three_clients_and_cleans_up() {
     scratch.assert_empty();
 
     let mut stopped = demo(&scratch, &["--runtime", "60"]);
-    stopped.wait_for_stderr("the coordinator listens on");
+    stopped.wait_for_stderr("coordinator listening on");
     let children = children_of(stopped.process(), 4);
     stopped.process().signal(Signal::INT);
     stopped.finish().failed(130);
-    children.iter().for_each(|child| assert!(!child.is_alive(), "{child:?} is left"));
+    for child in &children {
+        assert!(!child.is_alive(), "{child:?} is still running");
+    }
     scratch.assert_empty();
 }
 
@@ -49,7 +51,7 @@ fn demo_accepts_relative_directory() {
         command.current_dir(scratch.path()).args(["fleet", "demo", "--runtime", "60", "--dir", dir]);
         command.arg("--hubbubd").arg(hubbub_tests::binaries::hubbubd());
         let mut program = Program::start(command);
-        program.wait_for_stderr("the coordinator listens on");
+        program.wait_for_stderr("coordinator listening on");
         program.process().signal(Signal::INT);
         program.finish().failed(130);
     }
@@ -62,7 +64,7 @@ fn demo_reports_server_exit_status() {
     let scratch = ScratchDir::new();
     let finished = demo_with("/bin/false".as_ref(), &scratch, &[]).finish();
     let stderr = finished.failed(2);
-    assert!(stderr.contains("/bin/false ended before it served, exit code 1; it said nothing"), "{stderr}");
+    assert!(stderr.contains("/bin/false exited during startup with exit code 1; its log is empty"), "{stderr}");
     scratch.assert_empty();
 }
 
@@ -70,10 +72,10 @@ fn demo_reports_server_exit_status() {
 fn killed_demo_leaves_no_processes() {
     let scratch = ScratchDir::new();
     let mut killed = demo(&scratch, &["--runtime", "60"]);
-    killed.wait_for_stderr("the coordinator listens on");
+    killed.wait_for_stderr("coordinator listening on");
     let children = children_of(killed.process(), 4);
     killed.process().signal(Signal::KILL);
-    wait::until("the hub and the clients to end", || {
+    wait::until("the server and the clients to exit", || {
         children.iter().all(|child| !child.is_alive()).then_some(())
     });
 }
@@ -83,6 +85,6 @@ fn demo_reports_missing_server_binary() {
     let scratch = ScratchDir::new();
     let mut command = hubbub_command();
     command.args(["fleet", "demo", "--hubbubd", "/nowhere/hubbubd", "--dir"]).arg(scratch.path());
-    assert!(Program::start(command).finish().failed(2).contains("/nowhere/hubbubd is no program"));
+    assert!(Program::start(command).finish().failed(2).contains("/nowhere/hubbubd is not an executable file"));
     scratch.assert_empty();
 }

@@ -29,15 +29,15 @@ fn former_option_name_works_in_config_and_environment() {
 fn port_conflict_error_names_owning_process() {
     let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
     let listener = format!("blob={}", occupied.local_addr().unwrap());
-    let stderr = builder().args(["--legacy", &listener]).try_start().err().expect("the port is taken");
-    let owner = format!("(pid {}) uses that port", std::process::id());
-    assert!(stderr.contains("cannot listen for clients of the blob system at") && stderr.contains(&owner), "{stderr}");
+    let stderr = builder().args(["--legacy", &listener]).try_start().err().expect("the port is in use");
+    let owner = format!("(pid {}); stop it", std::process::id());
+    assert!(stderr.contains("cannot listen for legacy blob clients on") && stderr.contains(&owner), "{stderr}");
 
     let first = super::with_legacy("blob");
     let listener = format!("blob={}", first.legacy_addr("blob"));
     let run_dir = first.run_dir().to_owned();
     let second = builder().run_dir(&run_dir).args(["--name", "second", "--legacy", &listener]).try_start();
-    let stderr = second.err().expect("another hub has the port");
+    let stderr = second.err().expect("another server is using the port");
     let name = first.ready()["name"].as_str().unwrap();
     assert!(stderr.contains(&format!("the server {name} (pid {})", first.ready()["pid"])), "{stderr}");
 }
@@ -45,10 +45,10 @@ fn port_conflict_error_names_owning_process() {
 #[test]
 fn public_listener_requires_insecure_flag() {
     let stderr =
-        builder().args(["--legacy", "blob=0.0.0.0:0"]).try_start().err().expect("it authenticates nobody");
+        builder().args(["--legacy", "blob=0.0.0.0:0"]).try_start().err().expect("--insecure is required");
     assert!(stderr.contains("--insecure"), "{stderr}");
-    let stderr = builder().args(["--legacy", "cellar"]).try_start().err().expect("there is no such system");
-    assert!(stderr.contains("there are blob, fleet, points"), "{stderr}");
+    let stderr = builder().args(["--legacy", "cellar"]).try_start().err().expect("the protocol is unknown");
+    assert!(stderr.contains("expected blob, fleet, points"), "{stderr}");
 }
 
 #[test]

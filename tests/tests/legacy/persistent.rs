@@ -167,7 +167,7 @@ fn wire_format_matches_original_server() {
     ));
     conn.send(r#"{"py/object": "pc_protocol.mrequests.NonsenseRequest", "data": null}"#);
     conn.expect_frame(
-        r#"{"py/object": "pc_protocol.error.ErrorResponse", "data": {"py/object": "pc_protocol.error.ErrorResponse.ErrorData", "code": 404, "description": "there is no service nonsense; the command services lists all"}}"#,
+        r#"{"py/object": "pc_protocol.error.ErrorResponse", "data": {"py/object": "pc_protocol.error.ErrorResponse.ErrorData", "code": 404, "description": "no such service: nonsense; list them with the services command"}}"#,
     );
 }
 
@@ -194,7 +194,8 @@ fn first_message_must_be_open() {
             conn.expect_closed();
         }
         let mut conn = Connection::connect(&hub, form);
-        let (key, long) = (if form == Form::Plain { "name" } else { "py/object" }, "x".repeat(300));
+        let key = if form == Form::Plain { "name" } else { "py/object" };
+        let long = "x".repeat(300);
         conn.send(format!(r#"{{"{key}":"{long}"}}"#));
         conn.expect_error(400, &format!("Invalid open request: {}…", "x".repeat(64)));
         conn.expect_closed();
@@ -211,11 +212,11 @@ fn unknown_request_is_rejected_without_disconnecting() {
     for form in FORMS {
         let mut conn = Connection::open(&hub, form);
         conn.send_request("Nonsense", "null");
-        conn.expect_error(404, "there is no service nonsense; the command services lists all");
+        conn.expect_error(404, "no such service: nonsense; list them with the services command");
         let key = if form == Form::Plain { "name" } else { "py/object" };
         for title in ["nonsense", "os.system", "open-res", ""] {
             conn.send(format!(r#"{{"{key}":"{title}"}}"#));
-            conn.expect_error(404, &format!("there is no request {title}"));
+            conn.expect_error(404, &format!("unknown request {title}"));
         }
         conn.assert_alive();
     }

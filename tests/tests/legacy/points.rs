@@ -13,7 +13,7 @@ fn server_sends_81_bytes_and_closes() {
         assert_eq!(response.len(), 81);
         assert_eq!(&response[..34], b"You requested some random bytes:\n\n");
         assert_eq!(&response[50..], b"  \n\nYou want fries with that?\n\n");
-        assert!(seen.insert(response[34..50].to_vec()), "the same bytes twice");
+        assert!(seen.insert(response[34..50].to_vec()), "the random bytes were repeated");
     }
 }
 
@@ -36,7 +36,7 @@ fn requests_count_in_service_statistics() {
     let rows = ann.call("services").rows().join("\n");
     let row = rows.lines().find(|row| row.contains("points ")).unwrap();
     assert!(row.contains("requests=3 errors=0"), "{row}");
-    let closed = wait::until("the clients to be remembered", || {
+    let closed = wait::until("the clients to be listed as closed", || {
         let rows = ann.call("clients closed").rows().to_vec();
         (rows.iter().filter(|row| row.contains("points")).count() == 3).then_some(rows)
     });

@@ -257,7 +257,7 @@ fn persistent_client_receives_documented_errors() {
         );
         let lines: Vec<&str> = late.ok().lines().collect();
         assert!(lines[1].starts_with("refused: "), "{lines:?}");
-        assert_eq!(lines[2..], ["echo: [1]", "close"], "an error ends nothing");
+        assert_eq!(lines[2..], ["echo: [1]", "close"], "an error must not close the connection");
         // Shutdown is rejected without an operator token or `--allow-shutdown`.
         let shutdown =
             run("persistent_client.py", hub.addr(), &args(&["open", "shutdown", "ping", "close"]));
@@ -319,7 +319,7 @@ fn external_worker_overrides_built_in_normalize() {
         let line = finished.ok().lines().nth(1).unwrap().strip_prefix("normalize: ").unwrap().to_owned();
         serde_json::from_str::<Value>(&line).unwrap()
     };
-    assert_eq!(normalize(&[])["normalized"], "Jane O'Neill", "the hub's own");
+    assert_eq!(normalize(&[])["normalized"], "Jane O'Neill", "expected the built-in service");
     let first = worker(&hub, &["--name", "first"]);
     for form in [&[][..], &["--pickle"]] {
         let response = normalize(form);
@@ -329,7 +329,7 @@ fn external_worker_overrides_built_in_normalize() {
     assert_eq!(response, "normalize: John Smith");
     first.process().signal(Signal::KILL);
     drop(first);
-    wait::until("the hub to answer itself again", || {
+    wait::until("the built-in service to take over", || {
         (normalize(&[])["normalized"] == "Jane O'Neill").then_some(())
     });
 }
@@ -351,7 +351,7 @@ fn request_fails_over_when_worker_is_killed() {
     assert_eq!(holder.expect_line(), r#"asked: {"name": "mr. JOHN smith"}"#);
     second.feed("go\n");
     assert_eq!(second.expect_line(), "serving");
-    assert_eq!(caller.try_line(), None, "who holds it may still answer");
+    assert_eq!(caller.try_line(), None, "the request must stay with the first worker");
     holder.process().signal(Signal::KILL);
     assert_eq!(second.expect_line(), r#"asked: {"name": "mr. JOHN smith"}"#);
     let response = caller.expect_line();

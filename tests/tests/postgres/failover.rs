@@ -59,14 +59,16 @@ fn fail_over(after_messages: u64, replica_lags: bool) {
         primary.kill();
 
         assert_eq!(wait_for_durability(cluster.hub(0), "unavailable")["healthy"], false);
-        assert!(hubbub(cluster.hub(0), ["servers"]).ok().contains("kept channels refuse messages for now"));
+        assert!(hubbub(cluster.hub(0), ["servers"]).ok().contains("durable channels reject messages"));
         let mut bob = cluster.client(0, Encoding::Text);
-        assert!(bob.call("publish logs.shop now?").error().1.contains("accepts no writes right now"));
+        assert!(bob.call("publish logs.shop now?").error().1.contains("is not accepting writes"));
         bob.call("publish chat still here").ok();
         assert_eq!(eve.message().get("data"), "still here");
 
         replica.promote();
-        cluster.hubs().iter().for_each(|hub| drop(wait_for_durability(hub, "one-machine")));
+        for hub in cluster.hubs() {
+            wait_for_durability(hub, "one-machine");
+        }
         guard.wait_for_messages(500);
         drop(guard);
         publishers.into_iter().flat_map(|publisher| publisher.join().unwrap()).collect()
@@ -101,7 +103,7 @@ fn publish_is_not_acknowledged_until_replicated() {
 
     replica.kill();
     assert_eq!(wait_for_durability(&hub, "no-replica")["healthy"], false);
-    assert!(bob.call_json(keyed_publish("third")).error().1.contains("was not stored"));
+    assert!(bob.call_json(keyed_publish("third")).error().1.contains("not stored:"));
     primary.set("synchronous_standby_names = ''");
     wait_for_durability(&hub, "one-machine");
     publish_with_retry(&mut bob, "third");
@@ -122,7 +124,7 @@ fn subscribers_continue_after_lossy_async_failover() {
     publish_with_retry(&mut bob, "lost");
     primary.kill();
     replica.promote();
-    assert_eq!(publish_with_retry(&mut bob, "new"), 3, "a number is not used again");
+    assert_eq!(publish_with_retry(&mut bob, "new"), 3, "sequence numbers must not be reused");
     assert_eq!([0; 3].map(|_| eve.event().get("data").clone()), ["safe", "lost", "new"]);
     assert_eq!(history(&hub, "logs.shop"), ["safe", "new"]);
 }

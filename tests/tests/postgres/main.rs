@@ -55,10 +55,11 @@ fn publish_with_retry(client: &mut Client, text: &str) -> u64 {
     let accepted = wait::within(3 * wait::DEFAULT_TIMEOUT, || {
         let reply = client.call_json(keyed_publish(text));
         let seq = reply.raw_json()["ok"]["seq"].as_u64();
-        assert!(seq.is_some() || reply.error().1.contains("try again later"), "{reply:?}");
+        let is_retryable = |message: &str| message.contains("try again later") || message.contains("retry later");
+        assert!(seq.is_some() || is_retryable(&reply.error().1), "{reply:?}");
         seq
     });
-    accepted.expect("the database is back")
+    accepted.expect("the database did not recover")
 }
 
 /// Waits until the health endpoint reports the durability level `promise`, and returns the
@@ -97,7 +98,7 @@ impl LoadGuard<'_> {
     fn wait_for_messages(&self, messages: u64) {
         let count = || self.0.published.load(Ordering::Relaxed);
         let target = count() + messages;
-        wait::within(3 * wait::DEFAULT_TIMEOUT, || (count() >= target).then_some(())).expect("more messages");
+        wait::within(3 * wait::DEFAULT_TIMEOUT, || (count() >= target).then_some(())).expect("publishers made no progress");
     }
 }
 

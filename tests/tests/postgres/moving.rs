@@ -35,8 +35,8 @@ fn migration_round_trip_preserves_all_data() {
     let (path, group) = (dir.path().to_str().unwrap(), "jobs group=workers ack=on");
     let alpha = || hub::builder().name("alpha").data_dir(dir.path());
     let migrate = |direction| hubbubd(["migrate", direction, &url, "--name", "alpha", "--data-dir", path]);
-    assert!(migrate("--to").failed(2).contains("is this the data folder?"));
-    assert!(migrate("--from").failed(2).contains("is this the right database?"));
+    assert!(migrate("--to").failed(2).contains("is this the data directory?"));
+    assert!(migrate("--from").failed(2).contains("contains no Hubbub data"));
 
     let hub = alpha().start();
     drop(subscriber(&hub, group));
@@ -78,7 +78,7 @@ fn migration_round_trip_preserves_all_data() {
 
     let hub = with_postgres(&url, alpha()).start();
     assert!(!hub.log().contains("hubbubd migrate"));
-    assert!(contents(&hub) == before, "something has changed on the way there");
+    assert!(contents(&hub) == before, "the migration to PostgreSQL changed the data");
     assert!(hubbubd(["check", "--database", "--data-dir", path]).failed(2).contains("pg_amcheck"));
     assert!(hubbubd(["backup", "copy.db", "--data-dir", path]).failed(2).contains("pg_dump"));
     let beta = with_postgres(&url, hub::builder().name("beta")).start();
@@ -91,11 +91,11 @@ fn migration_round_trip_preserves_all_data() {
     stop(beta);
     stop(hub);
     server.wait_for(&url, ALL_DISCONNECTED);
-    assert!(migrate("--from").ok().contains("the old file is now"));
+    assert!(migrate("--from").ok().contains("renamed the previous file to"));
 
-    assert!(!hubbubd(["check", "--database", "--data-dir", path]).ok().contains("odd "));
+    assert!(!hubbubd(["check", "--database", "--data-dir", path]).ok().contains("warning "));
     let hub = alpha().start();
-    assert!(contents(&hub) == before, "something has changed on the way back");
+    assert!(contents(&hub) == before, "the migration back to SQLite changed the data");
     assert_eq!(publish_with_retry(&mut hub.client(Encoding::Json), "at home"), 5_103);
     assert_eq!(subscriber(&hub, group).event().get("data"), "resize");
     assert_eq!(subscriber(&hub, reports).event().get("data"), "of beta");
@@ -108,7 +108,7 @@ fn migration_waits_for_lingering_session() {
     let (url, dir) = (server.create_database(), tempfile::tempdir().unwrap());
     let path = dir.path().to_str().unwrap();
     let migrate = || hubbubd(["migrate", "--from", &url, "--data-dir", path]);
-    assert!(migrate().failed(2).contains("is this the right database?"));
+    assert!(migrate().failed(2).contains("contains no Hubbub data"));
 
     // This session holds the lock until another session blocks on it.
     let linger = "DO $$ BEGIN WHILE NOT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))
@@ -117,7 +117,7 @@ fn migration_waits_for_lingering_session() {
     psql.args(["-c", "SELECT pg_advisory_lock(7411, number), 'locked' FROM hubbub.server", "-c", linger]);
     let mut session = Program::start(psql);
     session.expect_line();
-    assert!(migrate().failed(2).contains("is this the right database?"));
+    assert!(migrate().failed(2).contains("contains no Hubbub data"));
 }
 
 #[test]
@@ -135,17 +135,21 @@ fn all_local_servers_follow_migration_back_to_sqlite() {
 
     let hubs = [unnamed(), unnamed(), explicit()].map(|hub| with_postgres(&url, hub).start());
     assert_eq!(publish_with_retry(&mut hubs[1].client(Encoding::Json), "there"), 1);
-    hubs.into_iter().for_each(stop);
+    for hub in hubs {
+        stop(hub);
+    }
     server.wait_for(&url, ALL_DISCONNECTED);
     migrate(None).ok();
 
     let hubs = [unnamed(), unnamed()].map(hub::Builder::start);
     assert_eq!(publish_with_retry(&mut hubs[1].client(Encoding::Json), "back"), 2);
-    assert!(explicit().try_start().err().unwrap().contains("naming the data directories"));
-    hubs.into_iter().for_each(stop);
+    assert!(explicit().try_start().err().unwrap().contains("listing the data directories"));
+    for hub in hubs {
+        stop(hub);
+    }
 
     // Neither invocation may overwrite the file with the stale database.
     assert!(migrate(None).failed(2).contains("may be newer"));
-    assert!(migrate(Some(&elsewhere)).ok().contains("copied nothing"));
+    assert!(migrate(Some(&elsewhere)).ok().contains("nothing copied"));
     assert_eq!(history(&explicit().start(), "logs.shop"), ["there", "back"]);
 }

@@ -25,7 +25,7 @@ pub fn assert_same_history(
     let count = acknowledged.len();
     assert!(
         acknowledged.iter().map(|(seq, _)| *seq).eq(1..=count as u64),
-        "a number is missing, or there twice"
+        "missing or duplicate sequence number"
     );
     for (n, subscription) in subscriptions.iter().enumerate() {
         let mismatch =
@@ -35,8 +35,8 @@ pub fn assert_same_history(
     let stored = server
         .sql(database, "SELECT seq, message FROM hubbub.history WHERE channel = 'logs.shop' ORDER BY place");
     let lines = acknowledged.iter().map(|(seq, text)| format!("{seq}|{text}"));
-    assert!(stored.lines().eq(lines), "the database has something else");
-    println!("{count} messages were acknowledged, kept and heard");
+    assert!(stored.lines().eq(lines), "the stored history differs");
+    println!("{count} messages were acknowledged, stored and delivered");
 }
 
 /// Returns the sequence numbers and payloads of the next `count` messages, and panics on a gap.
@@ -119,7 +119,9 @@ fn no_echo_applies_to_messages_read_from_database() {
             client.call_json(json!({"op": "hello", "name": name, "echo": false})).ok();
             client.call("subscribe logs.shop").ok();
             scope.spawn(move || {
-                (0..100).for_each(|_| drop(client.call("publish logs.shop hello")));
+                for _ in 0..100 {
+                    client.call("publish logs.shop hello");
+                }
                 assert!(client.drain_events().iter().all(|event| event.json["from"] != *name));
             });
         }

@@ -14,7 +14,9 @@ fn publish_is_atomic_with_application_transaction() {
     server.sql(&url, "CREATE TABLE orders (id int, state text); INSERT INTO orders VALUES (7, 'new')");
     for channel in ["logs.orders", "chat"] {
         let mut readers = [0, 1, 2].map(|index| cluster.client(index, Encoding::Json));
-        readers.iter_mut().for_each(|reader| drop(reader.call(&format!("subscribe {channel}"))));
+        for reader in &mut readers {
+            reader.call(&format!("subscribe {channel}"));
+        }
         let update_order = |state: &str, end: &str| {
             let sql = format!(
                 "BEGIN; UPDATE orders SET state = '{state}' WHERE id = 7;
@@ -50,7 +52,7 @@ fn application_message_is_delivered_promptly() {
         sent.elapsed()
     });
     latencies.sort();
-    println!("heard {:?} after the statement was sent, and at most {:?}", latencies[20], latencies[40]);
+    println!("latency: median {:?}, maximum {:?}", latencies[20], latencies[40]);
     // Without `NOTIFY`, each message would wait up to a second for the next poll.
     assert!(latencies[10] < Duration::from_millis(500), "{latencies:?}");
 }

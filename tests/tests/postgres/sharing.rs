@@ -107,10 +107,12 @@ fn resumed_server_delivers_new_channel_from_first_message() {
 fn evicted_channels_do_not_redeliver_messages() {
     let Some(server) = postgres::shared() else { return };
     let url = server.create_database();
-    let (alpha, beta) =
-        (fresh_server(&url, "alpha"), with_postgres(&url, hub::builder().name("beta")).args(["--max-channels", "20"]).start());
+    let alpha = fresh_server(&url, "alpha");
+    let beta = with_postgres(&url, hub::builder().name("beta")).args(["--max-channels", "20"]).start();
     let (mut writer, mut reader) = (alpha.client(Encoding::Json), subscriber(&beta, "logs.>"));
-    (0..40).for_each(|n| drop(writer.call(&format!("publish logs.{n} x"))));
+    for n in 0..40 {
+        writer.call(&format!("publish logs.{n} x"));
+    }
     let received: std::collections::BTreeSet<String> = (0..40).map(|_| reader.message().line).collect();
     assert_eq!(received.len(), 40);
     publish_with_retry(&mut writer, "last");

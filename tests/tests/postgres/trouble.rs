@@ -80,7 +80,7 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
     }
     let mut publish = keyed_publish("second");
     publish["headers"] = serde_json::json!({"title": "scissors"});
-    assert!(bob.call_json(publish).error().1.contains("may be stored or not"));
+    assert!(bob.call_json(publish).error().1.contains("may or may not be stored"));
     assert_eq!([publish_with_retry(&mut bob, "second"), publish_with_retry(&mut bob, "third")], [2, 3]);
     for mut reader in readers {
         assert_eq!([0; 2].map(|_| reader.event().get("data").clone()), ["second", "third"]);
@@ -96,7 +96,7 @@ fn slow_database_blocks_only_durable_channels() {
     on_insert(server, &url, "slow", "WHILE NOT EXISTS (SELECT FROM pg_tables WHERE tablename = 'go') LOOP PERFORM pg_sleep(0.1); END LOOP");
     let (mut bob, mut eve) = (hub.client(Encoding::Json), subscriber(&hub, "chat logs.shop"));
     thread::scope(|scope| {
-        scope.spawn(|| assert!(bob.call_json(keyed_publish("slow")).error().1.contains("may be stored or not")));
+        scope.spawn(|| assert!(bob.call_json(keyed_publish("slow")).error().1.contains("may or may not be stored")));
         server.wait_for(
             &url,
             "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND datname = current_database()",
@@ -120,7 +120,7 @@ fn full_disk_rejects_publish_without_consuming_sequence_number() {
     let hub = with_postgres(&url, hub::builder()).start();
     on_insert(server, &url, "large", "RAISE disk_full");
     let mut bob = hub.client(Encoding::Json);
-    assert!(bob.call_json(keyed_publish("large")).error().1.contains("the disk of the database is full"));
+    assert!(bob.call_json(keyed_publish("large")).error().1.contains("the database disk is full"));
     assert_eq!(publish_with_retry(&mut bob, "small"), 1);
 }
 
@@ -159,5 +159,5 @@ fn shutdown_exits_with_error_if_flush_fails() {
     hub.client(Encoding::Json).call("publish chat unsaved").ok();
     hub.terminate();
     assert_eq!(hub.wait_exit().code(), Some(1));
-    assert!(hub.log().contains("not everything could be saved"));
+    assert!(hub.log().contains("cannot save all data"));
 }

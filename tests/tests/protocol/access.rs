@@ -35,7 +35,7 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "subscribe" => ("team.x", "reader admin"),
         "group" => ("delete absent team.x", "reader admin"),
         "unsubscribe" | "ack" | "nack" | "working" | "unserve" | "respond" => {
-            ("1", "stranger reader writer admin")
+            ("1", "anonymous reader writer admin")
         }
         "msg" => ("target hi", "writer admin"),
         "schedule" => ("team.x 1h later", "writer admin"),
@@ -56,16 +56,16 @@ fn permission_matrix(command: &str) -> (&'static str, &'static str) {
         "unretain" => ("team.x", "admin"),
         "import" => ("[]", "admin"),
         "drain" | "shutdown" => ("wrong", "admin"),
-        _ => panic!("say here who may use {command}"),
+        _ => panic!("add {command} to the permission matrix"),
     }
 }
 
 /// Returns the [`permission_matrix`] row of a command that affects only the caller.
 fn session_command_permissions(command: &str) -> (&'static str, &'static str) {
     match command {
-        "quiet" => ("off", "stranger reader writer admin"),
+        "quiet" => ("off", "anonymous reader writer admin"),
         "password" => ("too-short", "none"),
-        _ => ("", "stranger reader writer admin"),
+        _ => ("", "anonymous reader writer admin"),
     }
 }
 
@@ -102,7 +102,7 @@ fn every_command_enforces_permissions(encoding: Encoding) {
     let hub = restricted_hub();
     let mut target = logged_in(&hub, encoding, "target");
     hub.operator().call("create team.x").ok();
-    let roles = ["stranger", "reader", "writer", "admin"];
+    let roles = ["anonymous", "reader", "writer", "admin"];
     for spec in COMMANDS {
         let supported = match spec.encodings {
             Encodings::All => true,
@@ -115,7 +115,7 @@ fn every_command_enforces_permissions(encoding: Encoding) {
         }
         for role in roles {
             let mut client = match role {
-                "stranger" => hub.client(encoding),
+                "anonymous" => hub.client(encoding),
                 "admin" => logged_in(&hub, encoding, "root"),
                 _ => logged_in(&hub, encoding, role),
             };
@@ -149,7 +149,7 @@ fn http_api_enforces_same_permissions() {
             name => to_object(format!("{name} {example}").trim()),
         };
         command.as_object_mut().unwrap().remove("op");
-        let anonymous = ("stranger", "X-Nobody: 1".to_owned());
+        let anonymous = ("anonymous", "X-Nobody: 1".to_owned());
         for (role, header) in roles.iter().chain([&anonymous]) {
             let request_line = format!("POST /v1/{}", spec.name);
             let response = hub.http(&request_line, &[header], command.to_string());
@@ -215,7 +215,7 @@ fn scoped_token_restricts_account_permissions(encoding: Encoding) {
     let listing = admin.call("access root");
     let row = &listing.json()["tokens"][0];
     assert_eq!((&row["can"], &row["label"]), (&json!(["write=builds.>"]), &json!("of the build server")));
-    assert!(!listing.lines().join("").contains(&token[3..]), "it is shown once");
+    assert!(!listing.lines().join("").contains(&token[3..]), "the listing contains the token's secret");
     admin.call(&format!("token delete {}", row["id"].as_str().unwrap())).ok();
     assert!(build.expect_close("not-allowed").contains("revoked"));
     assert_eq!(hub.client(encoding).call(&format!("login {token}")).code(), "not-allowed");
@@ -232,7 +232,7 @@ fn token_caps_child_expiry_and_can_revoke_itself() {
     let mut writer = hub.client(Encoding::Json);
     writer.call(&format!("login {wide}")).ok();
     let error = writer.call("token create writer").error();
-    assert!(error.1.contains("admins"), "an account without a password is a script's: {error:?}");
+    assert!(error.1.contains("requires admin privileges"), "a passwordless account cannot create tokens: {error:?}");
     admin.call("account change writer battery-staple").ok();
     token(&mut writer, "token create writer expires=9d");
     let tokens = admin.call("access writer").json()["tokens"].as_array().unwrap().clone();
@@ -333,7 +333,7 @@ fn message_rate_is_limited_per_user() {
         let reply = client.call("publish ops hi");
         reply.lines()[0].starts_with("error").then(|| reply.raw_json()["error"].clone())
     });
-    let error = error.expect("a hundred messages at once, and no more");
+    let error = error.expect("the burst is limited to 100 messages");
     assert_eq!(error["code"], "rate-limited");
     assert!((1..=1_000).contains(&error["retry_ms"].as_u64().unwrap()), "{error}");
 
@@ -348,7 +348,9 @@ fn message_rate_is_limited_per_user() {
 fn connections_are_limited_per_user() {
     let hub = Hub::with(["--user-connections", "3"]);
     let mut clients: Vec<Client> = (0..3).map(|_| hub.client(Encoding::Text)).collect();
-    clients.iter_mut().for_each(|client| assert_eq!(client.call("ping").ok(), "pong"));
+    for client in &mut clients {
+    assert_eq!(client.call("ping").ok(), "pong");
+    }
     hub.client(Encoding::Text).expect_close("too-many");
     clients.pop();
     let try_connect = || {
@@ -356,7 +358,7 @@ fn connections_are_limited_per_user() {
         client.send("ping");
         client.socket().line().filter(|line| line.starts_with("ok")).map(|_| client)
     };
-    hubbub_tests::wait::until("a place to be free", try_connect);
+    hubbub_tests::wait::until("a free connection slot", try_connect);
 }
 
 #[test]
@@ -392,7 +394,7 @@ fn offline_messages_are_delivered_on_login() {
     assert!(reader.line().ends_with("> call me"));
     assert!(reader.line().ends_with("> it is urgent"));
     assert!(reader.line().ends_with("> once"));
-    assert_eq!(admin.call("msg reader@nowhere hi").code(), "no-such-client", "the reader is here");
+    assert_eq!(admin.call("msg reader@nowhere hi").code(), "no-such-client", "the reader is online");
     logged_in(&hub, Encoding::Text, "reader").assert_no_events();
     assert_eq!(admin.call("msg nobody hi").code(), "no-such-client");
 }
@@ -425,7 +427,7 @@ fn token_scope_is_evaluated_like_acl_rules() {
     assert_eq!(
         admin.call("token create root can= label").code(),
         "bad-argument",
-        "an unset variable gives no rights"
+        "an empty scope, as from an unset shell variable, is rejected"
     );
     let token = admin.call("token create root can=read-write=>,none=private.>").json()["token"].clone();
     let mut script = hub.client(Encoding::Text);

@@ -78,7 +78,7 @@ fn exhausted_job_is_dead_lettered(encoding: Encoding) {
     assert_eq!(next_job(&mut member).1, 2);
     let dead_letter = watcher.event();
     assert_eq!((dead_letter.get("from"), dead_letter.get("data")), (&json!("bob"), &json!("impossible")));
-    let headers = json!({"channel": "jobs", "attempts": "2", "reason": "not answered within 3 s"});
+    let headers = json!({"channel": "jobs", "attempts": "2", "reason": "not acknowledged within 3 s"});
     assert_eq!(dead_letter.get("headers"), &headers);
     member.assert_no_events();
 }
@@ -103,9 +103,9 @@ fn invalid_options_and_acks_are_rejected(encoding: Encoding) {
     let mut bob = hub.named(encoding, "bob");
     bob.call("publish jobs x").ok();
     let (delivery, _, _) = next_job(&mut member);
-    assert_eq!(bob.call(&format!("ack {delivery}")).code(), "bad-argument", "it belongs to another");
+    assert_eq!(bob.call(&format!("ack {delivery}")).code(), "bad-argument", "delivered to another client");
     member.call(&format!("ack {delivery}")).ok();
-    assert_eq!(member.call(&format!("ack {delivery}")).code(), "bad-argument", "it is done");
+    assert_eq!(member.call(&format!("ack {delivery}")).code(), "bad-argument", "already acknowledged");
 }
 
 #[test]

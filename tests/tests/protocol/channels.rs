@@ -286,7 +286,7 @@ fn subscribe_accepts_channel_or_channels() {
     assert_eq!(client.call_json(json!({"op": "subscribe", "channels": []})).code(), "bad-argument");
     let bad = client.call_json(json!({"op": "subscribe", "channels": ["d", "e..f"]}));
     assert_eq!(bad.code(), "bad-channel");
-    assert_eq!(client.call("publish d hi").ok(), "published d to 0", "a refused command does nothing");
+    assert_eq!(client.call("publish d hi").ok(), "published d to 0", "a rejected command has no effect");
     assert_eq!(
         client.call_json(json!({"op": "unsubscribe", "channels": ["a", "b"]})).json()["channels"],
         json!(["a", "b"])

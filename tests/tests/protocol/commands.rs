@@ -207,19 +207,19 @@ fn errors_have_code_and_hint(encoding: Encoding) {
         ("publish ops", "bad-argument", "data"),
         ("publish", "bad-argument", "channel"),
         ("subscribe", "bad-argument", "channel"),
-        ("history ops many", "bad-argument", "number"),
+        ("history ops many", "bad-argument", "integer"),
         ("name -bob", "bad-name", "1 to 32"),
         ("name bøb", "bad-name", "1 to 32"),
         ("name TAKEN", "name-taken", "TAKEN"),
         ("publish a..b hi", "bad-channel", "empty"),
         ("publish a.* hi", "bad-channel", "wildcards"),
         ("publish a.> hi", "bad-channel", "wildcards"),
-        ("subscribe a*", "bad-channel", "whole tokens"),
+        ("subscribe a*", "bad-channel", "whole token"),
         ("subscribe >.a", "bad-channel", "end"),
         ("create %C3%B8", "bad-channel", "ø"),
         ("channels a..b", "bad-channel", "empty"),
-        ("publish $sys.client.opened hi", "not-allowed", "hub"),
-        ("create $sys.mine", "not-allowed", "hub"),
+        ("publish $sys.client.opened hi", "not-allowed", "reserved"),
+        ("create $sys.mine", "not-allowed", "reserved"),
         ("whois nobody", "no-such-client", "nobody"),
         ("msg nobody hi", "no-such-client", "nobody"),
         ("who nope", "no-such-channel", "nope"),
@@ -285,7 +285,7 @@ fn close_replies_then_disconnects(encoding: Encoding) {
     for word in ["close", "quit", "exit", "bye"] {
         let mut client = hub.client(encoding);
         client.call(word).ok();
-        assert_eq!(client.next_event(), None, "the stream ends after {word}");
+        assert_eq!(client.next_event(), None, "connection still open after {word}");
     }
 }
 

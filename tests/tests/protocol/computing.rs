@@ -60,10 +60,10 @@ fn invalid_arguments_are_rejected_with_hint(encoding: Encoding) {
     for (service, data, hint) in [
         ("factor", "-75", "such as 75"),
         ("factor", "7.5", "such as 75"),
-        ("factor", "0", "1 and more"),
+        ("factor", "0", "no prime factorization"),
         ("fibonacci", "-1", "12"),
         ("fibonacci", "null", "12"),
-        ("points", "7", "nothing"),
+        ("points", "7", "no data"),
     ] {
         let (code, message) = request(&mut client, service, data).error();
         assert!(code == "bad-argument" && message.contains(hint), "{service} {data}: {code}: {message}");
@@ -158,9 +158,9 @@ fn queued_work_is_canceled_on_disconnect() {
     let hub = hub::builder().args(["--workers", "1"]).start();
     let mut caller = hub.client(Encoding::Json);
     saturate_worker(&mut caller, 3_600_000);
-    wait::until("the requests to wait", || (hub.stat("requests_open") > 50).then_some(()));
+    wait::until("the requests to be queued", || (hub.stat("requests_open") > 50).then_some(()));
     drop(caller);
-    wait::until("the requests to be forgotten", || (hub.stat("requests_open") == 0).then_some(()));
+    wait::until("the requests to be canceled", || (hub.stat("requests_open") == 0).then_some(()));
     assert_new_client_is_served(&hub);
 }
 
@@ -174,7 +174,7 @@ fn queued_work_is_canceled_on_timeout() {
     let lines: Vec<String> = (0..100).map(|_| caller.socket().expect_line()).collect();
     let timeout_errors = [r#""code":"timeout""#, r#""code":"too-many","message":"fibonacci did not start within"#];
     let timed_out = lines.iter().filter(|line| timeout_errors.iter().any(|error| line.contains(error))).count();
-    assert!(timed_out >= 90, "{timed_out} were late, after {:?}", started.elapsed());
+    assert!(timed_out >= 90, "only {timed_out} requests timed out after {:?}", started.elapsed());
     assert_new_client_is_served(&hub);
 }
 
@@ -183,7 +183,9 @@ fn greedy_client_does_not_starve_others() {
     let hub = hub::builder().args(["--workers", "1"]).start();
     let mut greedy = hub.client(Encoding::Json);
     saturate_worker(&mut greedy, 3_600_000);
-    wait::until("the requests to wait", || (hub.stat("requests_open") > 50).then_some(()));
-    (0..3).for_each(|_| assert_new_client_is_served(&hub));
-    assert!(hub.stat("requests_open") > 50, "the other's still wait");
+    wait::until("the requests to be queued", || (hub.stat("requests_open") > 50).then_some(()));
+    for _ in 0..3 {
+    assert_new_client_is_served(&hub);
+    }
+    assert!(hub.stat("requests_open") > 50, "the greedy client's requests are still queued");
 }

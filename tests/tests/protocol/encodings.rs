@@ -131,11 +131,11 @@ fn command_size_limit_is_inclusive(encoding: Encoding) {
     client.call("ping").ok();
     let bytes = command_of_length(limit);
     client.socket().send(bytes);
-    assert!(client.reply("the longest").lines().last().unwrap().starts_with("ok"));
+    assert!(client.reply("a command at the limit").lines().last().unwrap().starts_with("ok"));
     let bytes = command_of_length(limit + 1);
     client.socket().send(bytes);
     let reason = client.expect_close("too-large");
-    assert!(reason.contains(&limit.to_string()), "{reason:?} does not name the limit {limit}");
+    assert!(reason.contains(&limit.to_string()), "{reason:?} does not mention the limit {limit}");
 }
 
 fn invalid_utf8_is_rejected_without_disconnect(encoding: Encoding) {
@@ -198,7 +198,7 @@ fn every_first_byte_gets_reply_in_detected_encoding() {
                 // A complete one-byte frame if `byte` is 0; otherwise, a length prefix over the
                 // limit.
                 socket.send([byte, 0, 0, 1, b'x']);
-                let body = socket.frame().unwrap_or_else(|| panic!("no answer to first byte {byte}"));
+                let body = socket.frame().unwrap_or_else(|| panic!("no reply to first byte {byte}"));
                 let reply = String::from_utf8(body).unwrap();
                 let code = if byte == 0 { "bad-json" } else { "too-large" };
                 assert!(reply.contains(code), "{byte}: {reply}");
@@ -252,7 +252,7 @@ fn frame_length_is_checked_before_allocation() {
         let reason = client.expect_close("too-large");
         assert!(reason.contains("1048576"), "{reason}");
         let rss_growth = hub.process().rss().saturating_sub(before);
-        assert!(rss_growth < 1 << 20, "the announcement alone cost {rss_growth} bytes");
+        assert!(rss_growth < 1 << 20, "the length prefix alone allocated {rss_growth} bytes");
     }
     let mut client = hub.client(Encoding::Frame);
     client.call("ping").ok();

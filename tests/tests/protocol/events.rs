@@ -25,7 +25,7 @@ fn client_lifecycle_events_are_published(encoding: Encoding) {
         (&events[2], "[$sys.client.closed] ", [&id, &"bob".to_owned()]),
     ] {
         assert!(line.starts_with(channel), "{events:#?}");
-        assert!(parts.iter().all(|part| line.contains(*part)), "{line} should name {parts:?}");
+        assert!(parts.iter().all(|part| line.contains(*part)), "{line} should contain {parts:?}");
     }
     assert!(events[2].contains("closed by client"), "{}", events[2]);
     watcher.assert_no_events();

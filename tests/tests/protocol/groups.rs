@@ -29,7 +29,7 @@ fn assert_load_balanced(encoding: Encoding, pattern: &str, channel: &str) {
     }
     let shares = counts(&mut members);
     assert_eq!(shares.iter().sum::<usize>(), 30, "{shares:?}");
-    assert!(shares.iter().all(|n| *n > 0), "everyone gets a share: {shares:?}");
+    assert!(shares.iter().all(|n| *n > 0), "a member received nothing: {shares:?}");
     assert_eq!(counts(&mut non_members), [30, 30]);
 
     members.pop().unwrap().call("close").ok();
@@ -37,7 +37,7 @@ fn assert_load_balanced(encoding: Encoding, pattern: &str, channel: &str) {
         writer.call(&format!("publish {channel} job")).ok();
     }
     let shares = counts(&mut members);
-    assert_eq!(shares.iter().sum::<usize>(), 10, "those who stay take over: {shares:?}");
+    assert_eq!(shares.iter().sum::<usize>(), 10, "the remaining members should take over: {shares:?}");
 }
 
 fn message_is_delivered_to_one_member(encoding: Encoding) {

@@ -13,7 +13,7 @@ fn raw_reply(hub: &Hub, line: &str) -> String {
 
 fn error_code(reply: &str) -> String {
     let value: Value = serde_json::from_str(reply).unwrap();
-    value["error"]["code"].as_str().unwrap_or_else(|| panic!("no refusal: {reply}")).to_owned()
+    value["error"]["code"].as_str().unwrap_or_else(|| panic!("not an error: {reply}")).to_owned()
 }
 
 #[test]
@@ -88,7 +88,7 @@ fn malformed_command_is_rejected_without_disconnect() {
         assert!(socket.expect_line().starts_with(r#"{"re":1,"ok""#));
     }
     let reply = raw_reply(&hub, &format!(r#"{{"op":"publish","id":1,"channel":"a","data":{}}}"#, deep(31)));
-    assert!(reply.starts_with(r#"{"re":1,"ok""#), "31 and the command itself are 32: {reply}");
+    assert!(reply.starts_with(r#"{"re":1,"ok""#), "depth 32, including the command object, is allowed: {reply}");
 }
 
 #[test]
@@ -193,6 +193,6 @@ fn missed_heartbeats_close_connection() {
             break;
         }
     }
-    assert_eq!(pings, 3, "closed after three heartbeats without a byte");
+    assert_eq!(pings, 3, "should close after three missed heartbeats");
     assert_eq!(silent.next_event(), None);
 }

@@ -30,7 +30,7 @@ fn attempt_log_injection(format: &str) -> (Hub, String) {
     hub.wait_exit();
     let log = hub.stdout();
     assert!(log.lines().count() >= 3, "{log}");
-    assert_eq!(hub.stderr(), "", "a healthy run complains of nothing");
+    assert_eq!(hub.stderr(), "", "unexpected output on stderr");
     let is_control = |c: char| (c < ' ' && c != '\n') || c == '\u{7f}' || ('\u{202a}'..='\u{202e}').contains(&c);
     assert_eq!(log.chars().find(|c| is_control(*c)), None, "{log:?}");
     (hub, log)
@@ -50,7 +50,7 @@ fn json_log_has_one_object_per_line() {
     for part in ["closed by client", "127.0.0.1:", "\"messages_in\":0"] {
         assert!(closed.contains(part), "no {part} in {closed}");
     }
-    assert!(log.contains(&hub.addr().to_string()), "the first line tells where it serves: {log}");
+    assert!(log.contains(&hub.addr().to_string()), "the listen address was not logged: {log}");
 }
 
 #[test]

@@ -40,7 +40,7 @@ fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
         received.push(check_order(client, PUBLISHERS * MESSAGES_PER_PUBLISHER));
         client.assert_no_events();
     }
-    assert_eq!(received[0], received[1], "everyone sees one server's messages of a channel in one order");
+    assert_eq!(received[0], received[1], "subscribers saw different orders");
     let mut last: HashMap<String, i64> = HashMap::new();
     for _ in 0..PUBLISHERS * MESSAGES_PER_PUBLISHER {
         let line = text.line();
@@ -73,7 +73,9 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
         .collect();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            sent.iter().for_each(|(channel, data)| publisher.send(&format!("publish {channel} {data}")));
+            for (channel, data) in &sent {
+            publisher.send(&format!("publish {channel} {data}"));
+            }
             for _ in &sent {
                 publisher.reply("publish").ok();
             }
@@ -95,7 +97,7 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
         history["messages"].as_array().unwrap().iter().map(|m| m["data"].as_str().unwrap()).collect();
     let long: Vec<_> =
         sent.iter().filter(|(channel, _)| *channel == "long").map(|(_, data)| &**data).collect();
-    assert!(!history.is_empty() && long.ends_with(&history), "{} messages remembered", history.len());
+    assert!(!history.is_empty() && long.ends_with(&history), "{} messages in history", history.len());
 }
 
 /// Reads `count` messages and returns them by channel, asserting gapless sequence numbers and
@@ -107,7 +109,7 @@ fn check_order(client: &mut Client, count: usize) -> HashMap<String, Vec<String>
         let event = client.event();
         let text = |key| event.get(key).as_str().unwrap().to_owned();
         let received = channels.entry(text("channel")).or_default();
-        assert_eq!(event.get("seq"), received.len() as u64 + 1, "a hole in {event:?}");
+        assert_eq!(event.get("seq"), received.len() as u64 + 1, "sequence gap at {event:?}");
         let n: i64 = text("data").parse().unwrap();
         let previous = publishers.insert((text("channel"), text("from")), n);
         assert!(previous.is_none_or(|b| b == n - 2), "{event:?} after {previous:?}");
@@ -261,7 +263,7 @@ fn evicted_channel_does_not_reuse_sequence_numbers() {
     let is_evicted = || (bob.call("history a").raw_json()["error"]["code"] == "no-such-channel").then_some(());
     hubbub_tests::wait::until("the channel to be evicted", is_evicted);
     let seq = bob.call("publish a hi").json()["seq"].as_u64().unwrap();
-    assert!(seq > 3, "origin, channel and seq name a message: {seq} was another one");
+    assert!(seq > 3, "sequence number {seq} was reused");
 }
 
 #[test]

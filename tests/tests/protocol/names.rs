@@ -30,8 +30,8 @@ fn names_are_exclusive_and_case_insensitive(encoding: Encoding) {
     let mut eve = hub.client(encoding);
     let (code, message) = eve.call("name bOB").error();
     assert!(code == "name-taken" && message.contains("taken"), "{code}: {message}");
-    assert!(eve.whoami("name").starts_with("anon-"), "a refused name changes nothing");
-    assert_eq!(bob.call("name BOB").ok(), "name BOB", "one's own name may change its case");
+    assert!(eve.whoami("name").starts_with("anon-"), "a rejected rename has no effect");
+    assert_eq!(bob.call("name BOB").ok(), "name BOB", "the owner can change the case");
     assert!(eve.call("msg bob hi").ok().starts_with("sent to "));
     assert!(bob.line().ends_with("> hi"));
     assert_eq!(bob.call("name robert").ok(), "name robert");
@@ -50,7 +50,7 @@ fn name_is_released_when_last_connection_closes(encoding: Encoding) {
         bob.call("close").ok();
         assert_eq!(bob.next_event(), None);
     }
-    assert_eq!(other.call("name bob").ok(), "name bob", "closed is gone, at once");
+    assert_eq!(other.call("name bob").ok(), "name bob", "the name is released immediately");
 }
 
 fn direct_message_reaches_all_connections_of_name(encoding: Encoding) {
@@ -76,7 +76,9 @@ fn direct_message_reaches_all_connections_of_name(encoding: Encoding) {
     bobs.remove(1).call("close").ok();
     eve.call("msg bob you alone").ok();
     assert_eq!(bobs[0].line(), "<eve> you alone");
-    bobs.iter_mut().for_each(|bob| bob.assert_no_events());
+    for bob in &mut bobs {
+    bob.assert_no_events();
+    }
     assert!(!eve.call("whois bob").lines().join(" ").contains("connections"));
 }
 
@@ -126,5 +128,5 @@ fn rename_event_includes_old_and_new_name() {
     bob.call("name robert").ok();
     let second = watcher.event();
     assert_eq!(second.get("data")["name"], "robert");
-    assert!(second.get("data").to_string().contains("\"bob\""), "{second:?} names what it was called before");
+    assert!(second.get("data").to_string().contains("\"bob\""), "{second:?} lacks the previous name");
 }

@@ -20,7 +20,7 @@ fn assert_duplicate_gets_original_reply(encoding: Encoding) {
     let mut command = publish("ops", 1, "a1");
     command["repeat"] = json!(true);
     assert_eq!(reconnected.call_json(command).json(), &first);
-    assert_eq!(reconnected.call_json(publish("dev", 3, "a1")).json()["seq"], 1, "keys belong to a channel");
+    assert_eq!(reconnected.call_json(publish("dev", 3, "a1")).json()["seq"], 1, "keys are scoped by channel");
     assert_eq!(reconnected.call_json(publish("ops", 4, "a2")).json()["seq"], 3);
     let data = reader.drain_events().iter().map(|event| event.get("data").clone()).collect::<Vec<_>>();
     assert_eq!(data, [json!(1), json!("2"), json!(3), json!(4)]);

@@ -12,7 +12,7 @@ fn operator_token_is_private_and_grants_access() {
     let hub = Hub::start();
     let file = hub.data_dir().join("operator.token");
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    assert!(hub.token().len() >= 32, "{:?} can be guessed", hub.token());
+    assert!(hub.token().len() >= 32, "{:?} is too short", hub.token());
     assert_ne!(hub.token(), Hub::start().token());
     for encoding in Encoding::ALL {
         let mut client = hub.client(encoding);
@@ -52,7 +52,7 @@ fn assert_drained(mut hub: Hub, clients: Vec<Client>) {
         assert!(!reason.is_empty());
     }
     assert_eq!(hub.wait_exit().code(), Some(0), "{}", hub.log());
-    assert!(!hub.dir().join("ready.json").exists(), "a server that is gone is not ready");
+    assert!(!hub.dir().join("ready.json").exists(), "the ready file was not removed");
 }
 
 fn drain_notifies_all_clients(encoding: Encoding) {
@@ -185,7 +185,7 @@ fn first_signal_does_not_abort_commanded_drain() {
     hub.operator().call_json(json!({"op": "drain", "deadline_ms": 60_000})).ok();
     hub.wait_for_log("\"draining\",\"clients\"");
     hub.terminate();
-    hub.wait_for_log("told to stop");
+    hub.wait_for_log("stop signal received");
     worker.call_json(json!({"op": "respond", "request_id": id, "data": "done"})).ok();
     assert_eq!(caller.reply("the request").json()["data"], "done");
     drop((worker, caller));
@@ -214,12 +214,12 @@ fn new_connections_are_rejected_during_drain() {
     hub.terminate();
     // A connection that races with the signal may be accepted, but must then be closed with
     // `draining`.
-    wait::until("newcomers to be refused", || match Socket::try_connect(hub.addr()) {
+    wait::until("new connections to be rejected", || match Socket::try_connect(hub.addr()) {
         Err(_) => Some(()),
         Ok(mut socket) => socket.read_lines_to_end().iter().any(|l| l.contains("draining")).then_some(()),
     });
     other.expect_close("draining");
-    assert!(hub.is_running(), "it still has something to send");
+    assert!(hub.is_running(), "exited before flushing the stalled client's outbox");
     while stalled.next_event().is_some() {}
     drop(stalled);
     assert_eq!(hub.wait_exit().code(), Some(0));

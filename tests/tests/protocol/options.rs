@@ -50,7 +50,7 @@ fn invalid_flag_exits_with_code_2_and_hint() {
     ] {
         let (code, out, err) = run(args);
         assert_eq!((code, out.as_str()), (Some(2), ""), "{args:?}: {err}");
-        assert!(err.contains(hint), "{args:?} should name {hint:?}: {err}");
+        assert!(err.contains(hint), "{args:?} should mention {hint:?}: {err}");
         assert!(!err.contains("panicked"), "{err}");
     }
 }
@@ -69,7 +69,7 @@ fn config_error_reports_file_and_line() {
         let (code, _, err) = run_in(dir.path(), &["--config", path.to_str().unwrap()]);
         assert_eq!(code, Some(2), "{text}: {err}");
         for hint in hints.iter().chain(&["hub.toml"]) {
-            assert!(err.contains(hint), "{text:?} should name {hint:?}: {err}");
+            assert!(err.contains(hint), "{text:?} should mention {hint:?}: {err}");
         }
     }
     let (code, _, err) = run(&["--config", "/nowhere/hub.toml"]);
@@ -134,7 +134,7 @@ fn port_in_use_is_reported() {
     assert!(err.contains(&addr), "{err}");
     let hub = Hub::start();
     let (code, _, err) = run(&["--listen", &hub.addr().to_string()]);
-    assert_eq!(code, Some(1), "a port of another hub is taken as well: {err}");
+    assert_eq!(code, Some(1), "bound to the port of another hub: {err}");
 }
 
 #[test]
@@ -185,9 +185,9 @@ fn data_directory_is_locked_exclusively() {
     let hub = Hub::start();
     let (code, _, err) = run(&["--data-dir", hub.data_dir().to_str().unwrap()]);
     assert_eq!(code, Some(1), "{err}");
-    assert!(err.contains(&hub.process().0.to_string()), "it names who holds it: {err}");
+    assert!(err.contains(&hub.process().0.to_string()), "error should include the lock holder's PID: {err}");
     hub.client(Encoding::Text).call("ping").ok();
-    assert!(hub.data_dir().join("operator.token").exists(), "the refused one took nothing away");
+    assert!(hub.data_dir().join("operator.token").exists(), "the failed start removed the token file");
 }
 
 #[test]
@@ -198,11 +198,11 @@ fn stale_pid_file_is_ignored() {
     let dead_pid = crashed.process().0;
     crashed.kill();
     let data = dir.path().to_str().unwrap();
-    assert_eq!(run(&["status", "--data-dir", data]).0, Some(1), "process {dead_pid} is gone");
+    assert_eq!(run(&["status", "--data-dir", data]).0, Some(1), "process {dead_pid} has exited");
     // The file is still stale if another process has reused the PID.
     std::fs::write(dir.path().join("hubbubd.pid"), format!("{}\n", std::process::id())).unwrap();
     assert_eq!(run(&["status", "--data-dir", data]).0, Some(1));
-    assert_eq!(run(&["shutdown", "--data-dir", data]).0, Some(1), "and nobody was harmed");
+    assert_eq!(run(&["shutdown", "--data-dir", data]).0, Some(1), "an unrelated process must not be signaled");
     hub::builder().data_dir(dir.path()).start().client(Encoding::Text).call("ping").ok();
     drop(hub);
 }

@@ -36,9 +36,9 @@ fn schedules_are_listed_and_canceled(encoding: Encoding) {
         eve> channels
         eve= ok 0 channels
         eve> cancel Ve5QRQ800H39
-        eve= error bad-argument: nothing is scheduled as Ve5QRQ800H39; schedules lists all
+        eve= error bad-argument: schedule Ve5QRQ800H39 does not exist; use schedules to list them
         eve> cancel first
-        eve= error bad-argument: \"first\" is not the id of a schedule; schedules lists all
+        eve= error bad-argument: \"first\" is not a schedule id; use schedules to list them
     ";
     play(&hub, encoding, script);
     let rows = hub.client(encoding).call("schedules ops.db").rows().to_vec();
@@ -57,11 +57,11 @@ fn invalid_schedules_are_rejected_with_hint() {
     let hub = Hub::start();
     let mut client = hub.client(Encoding::Text);
     for (line, code, hint) in [
-        ("schedule ops", "bad-argument", "needs at"),
-        ("schedule ops 20m", "bad-argument", "needs data"),
+        ("schedule ops", "bad-argument", "requires at"),
+        ("schedule ops 20m", "bad-argument", "requires data"),
         ("schedule ops whenever standup", "bad-argument", "such as 9:30 or 2026-05-01T09:30:00Z"),
-        ("schedule ops 2020-01-01T00:00:00Z standup", "bad-argument", "is over"),
-        ("schedule ops 2years standup", "bad-argument", "up to a year"),
+        ("schedule ops 2020-01-01T00:00:00Z standup", "bad-argument", "is in the past"),
+        ("schedule ops 2years standup", "bad-argument", "at most a year"),
         ("schedule a..b 1h x", "bad-channel", ""),
         ("schedule $sys.client.opened 1h x", "not-allowed", ""),
         ("schedule $inbox.x.y 1h x", "not-allowed", "inbox"),
@@ -79,7 +79,8 @@ fn scheduled_headers_and_json_are_preserved() {
     bob.call("subscribe ops").ok();
     let message = json!({"channel": "ops", "data": {"a": [1]}, "headers": {"k": "v"}, "reply": "r"});
     let mut command = message.clone();
-    (command["op"], command["at"]) = (json!("schedule"), json!("1h"));
+    command["op"] = json!("schedule");
+    command["at"] = json!("1h");
     let reply = bob.call_json(command.clone());
     assert!(reply.json()["id"].is_string() && reply.json()["in_memory"].is_null(), "{:?}", reply.json());
     let listed = bob.call("schedules").json()["schedules"][0].clone();

@@ -75,7 +75,7 @@ fn requests_are_balanced_across_providers(encoding: Encoding) {
         shares.push(requests.len());
     }
     assert_eq!(shares.iter().sum::<usize>(), 30, "{shares:?}");
-    assert!(shares.iter().all(|n| *n >= 5), "each gets a fair share: {shares:?}");
+    assert!(shares.iter().all(|n| *n >= 5), "unbalanced distribution: {shares:?}");
     for _ in 0..30 {
         assert_eq!(client.reply("request").ok(), "work: done");
     }
@@ -91,7 +91,7 @@ fn provider_disconnect_fails_pending_requests(encoding: Encoding) {
     drop(provider);
     let (code, message) = client.reply("request").error();
     assert_eq!(code, "no-responders", "{message}");
-    assert_eq!(client.call("request work again").code(), "no-responders", "it was offered once");
+    assert_eq!(client.call("request work again").code(), "no-responders", "the service had a provider earlier");
     assert_eq!(client.call("request never.offered").code(), "no-such-service");
     assert_eq!(hub.stat("requests_open"), 0);
 }
@@ -161,7 +161,7 @@ fn request_fails_over_to_next_provider(encoding: Encoding) {
     client.send("request work important");
     // Disconnect each provider that receives the request, until only one is left to respond.
     while providers.len() > 1 {
-        let assigned = wait::until("somebody to get the request", || {
+        let assigned = wait::until("a provider to receive the request", || {
             providers.iter_mut().position(|p| !p.drain_events().is_empty())
         });
         drop(providers.swap_remove(assigned));
@@ -248,7 +248,7 @@ fn request_times_out() {
     assert!(started.elapsed().as_millis() >= 200);
     let id = provider.event().get("request_id").clone();
     let response = provider.call_json(json!({"op": "respond", "request_id": id, "data": "late"}));
-    assert_eq!(response.code(), "bad-argument", "there is no such request any more");
+    assert_eq!(response.code(), "bad-argument", "the request has expired");
     client.assert_no_events();
     let excessive_timeout = json!({"op": "request", "service": "slow", "data": 1, "timeout_ms": 3_600_001});
     assert_eq!(client.call_json(excessive_timeout).code(), "bad-argument");
@@ -264,7 +264,7 @@ fn requests_complete_out_of_order() {
         "{\"op\":\"request\",\"id\":\"first\",\"service\":\"work\",\"data\":1}\n\
          {\"op\":\"request\",\"id\":\"second\",\"service\":\"work\",\"data\":2}\n{\"op\":\"ping\",\"id\":\"third\"}\n",
     );
-    assert!(client.socket().expect_line().starts_with(r#"{"re":"third""#), "nothing waits for a service");
+    assert!(client.socket().expect_line().starts_with(r#"{"re":"third""#), "the ping waited for a pending request");
     let ids: Vec<Value> = (0..2).map(|_| provider.event().get("request_id").clone()).collect();
     for (at, re) in [(1, "second"), (0, "first")] {
         provider.call_json(json!({"op": "respond", "request_id": ids[at], "data": re})).ok();
@@ -281,7 +281,7 @@ fn requester_disconnect_cancels_request() {
     client.send("request work hi");
     let id = provider.event().get("request_id").clone();
     drop(client);
-    wait::until("the request to be forgotten", || (hub.stat("requests_open") == 0).then_some(()));
+    wait::until("the request to be canceled", || (hub.stat("requests_open") == 0).then_some(()));
     let response = provider.call_json(json!({"op": "respond", "request_id": id, "data": 1}));
     assert_eq!(response.code(), "bad-argument");
     provider.call("ping").ok();
@@ -312,7 +312,7 @@ fn client_can_call_own_service() {
     let event = client.event();
     assert_eq!(event.get("from"), "hermit");
     client.send_json(json!({"op": "respond", "request_id": event.get("request_id"), "data": "42"}));
-    let mut replies = vec![client.reply("either").lines().to_vec(), client.reply("or").lines().to_vec()];
+    let mut replies = vec![client.reply("request or respond").lines().to_vec(), client.reply("request or respond").lines().to_vec()];
     replies.sort();
     assert_eq!(replies, [vec!["ok".to_owned()], vec!["ok think: 42".to_owned()]]);
 }

@@ -42,7 +42,7 @@ fn assert_requires_login(hub: &Hub, token: &str) {
 #[track_caller]
 fn assert_startup_fails(server: impl Fn() -> Builder, hint: &str) {
     for _ in 0..2 {
-        let log = server().try_start().err().expect("the start is refused");
+        let log = server().try_start().err().expect("startup should fail");
         assert!(log.starts_with("exit status: 1") && log.contains(hint), "{log}");
     }
 }
@@ -58,7 +58,8 @@ fn remove_sqlite_files(directory: &Path) {
 #[test]
 fn corrupt_or_missing_file_prevents_startup_until_resolved() {
     let disk = Backend::Sqlite.storage().unwrap();
-    let (token, file) = (create_restricted_hub(&disk), disk.path().join("hubbub.db"));
+    let token = create_restricted_hub(&disk);
+    let file = disk.path().join("hubbub.db");
     let backup = fs::read(&file).unwrap();
     let mut bad_page = backup.clone();
     let page = backup.windows(6).position(|bytes| bytes == b"needle").unwrap() / 4096 * 4096;
@@ -197,7 +198,7 @@ fn corrupt_row_prevents_startup(disk: &Storage) {
         ("token", "can", "'[\"raed=x\"]'", "NULL"),
     ] {
         disk.sql(&format!("UPDATE {table} SET {column} = {bad}"));
-        assert_startup_fails(|| disk.hub(), &format!("of the table {table} is damaged"));
+        assert_startup_fails(|| disk.hub(), &format!("in table {table} is damaged"));
         disk.sql(&format!("UPDATE {table} SET {column} = {good}"));
     }
     assert_requires_login(&disk.hub().start(), &token);

@@ -46,7 +46,7 @@ fn lists_are_filtered_before_they_are_truncated() {
             let mut client = hub.client(Encoding::Json);
             client.call(&format!("login {token}")).ok();
             for list in lists {
-                let reply = wait::until("both servers to answer", || {
+                let reply = wait::until("both servers to respond", || {
                     Some(client.call(list).json().clone()).filter(|reply| reply["missing"][0].is_null())
                 });
                 let text = reply.to_string();
@@ -77,7 +77,7 @@ fn history_returns_message_larger_than_list_limit() {
             ("after=0".to_owned(), 0, false),
             (format!("after={first}"), 1, false),
         ] {
-            let reply = wait::until("both servers to answer", || {
+            let reply = wait::until("both servers to respond", || {
                 let reply = client.call(&format!("history big {arguments}"));
                 Some(reply.json().clone()).filter(|reply| reply["missing"][0].is_null())
             });

@@ -71,7 +71,7 @@ fn schedule_is_reauthorized_when_due() {
     // Pipelined, so that the demotion does not wait for the schedule's commit.
     eve.send("schedule ops 2s denied");
     eve.send("account change eve role=user");
-    hub.wait_for_log("cannot publish what was scheduled");
+    hub.wait_for_log("cannot publish scheduled message");
     operator.assert_no_events();
 }
 

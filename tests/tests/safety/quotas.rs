@@ -95,7 +95,7 @@ fn proxied_clients_have_separate_quotas() {
     let forwarded_for = |addr: &str| format!("X-Forwarded-For: {addr}");
     let stream = |n| get(&hub, "/status/json", &forwarded_for(&format!("10.0.0.{n}, 2001:db8::{n}")));
     let connections: Vec<_> = (1..9).map_while(stream).collect();
-    assert_eq!(connections.len(), 2, "neither a forged entry nor another address of the /64 helps");
+    assert_eq!(connections.len(), 2, "forged entries and addresses in one /64 share a quota");
 
     // Idle connections in the proxy's pool are not charged to any client.
     let mut pool = [(); 4].map(|()| hub.socket());
@@ -264,7 +264,8 @@ fn token_creation_is_limited_per_day() {
 #[test]
 fn offline_messages_are_limited_per_sender() {
     let (hub, [eve, bob]) = hub_with_accounts(&["--max-memory", "48MiB"]);
-    let (mut eve, message) = (login(&hub, &eve).unwrap(), format!("msg root {}", "x".repeat(16_000)));
+    let mut eve = login(&hub, &eve).unwrap();
+    let message = format!("msg root {}", "x".repeat(16_000));
     assert_eq!((0..100).take_while(|_| succeeds(&mut eve, &message)).count(), (48 << 20) / 32 / 16_000);
     login(&hub, &bob).unwrap().call(&message).ok();
 }

@@ -260,7 +260,7 @@ fn reader_dead_letters_have_quota() {
         assert_eq!(operator.event().get("channel"), "$dead.copy");
     }
     fail_job(&mut operator);
-    hub.wait_for_log("quota of dead letters");
+    hub.wait_for_log("dead-letter quota");
     operator.assert_no_events();
 }
 

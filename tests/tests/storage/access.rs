@@ -70,7 +70,9 @@ fn racing_servers_keep_one_admin_and_one_account_per_name(disk: &Storage) {
     add_accounts(&alpha);
     let mut operators = [alpha.operator(), beta.operator()];
     let mut race = |commands: [&str; 2]| {
-        operators.iter_mut().zip(commands).for_each(|(operator, command)| operator.send(command));
+        for (operator, command) in operators.iter_mut().zip(commands) {
+        operator.send(command);
+        }
         let replies = operators.iter_mut().zip(commands).map(|(operator, command)| operator.reply(command));
         replies.filter(|reply| reply.raw_json().get("ok").is_some()).count()
     };
@@ -114,7 +116,7 @@ fn restored_backup_is_reloaded_without_opening_access(disk: &Storage) {
     for table in ["acl_state", "account", "account_name", "acl_change"] {
         disk.sql(&format!("DELETE FROM {table}"));
     }
-    wait::until("the empty backup", || {
+    wait::until("the empty backup to be loaded", || {
         (operator.call("access").json()["accounts"] == json!([])).then_some(())
     });
     assert_eq!(hub.client(Encoding::Json).call("subscribe ops").code(), "not-allowed");
@@ -144,7 +146,7 @@ fn failed_commit_changes_nothing(disk: &Storage) {
     assert_eq!(operator.call("account delete eve").code(), "storage");
     assert_eq!(operator.call_json(message.clone()).code(), "storage");
     login(&hub, &token).unwrap().call("publish ops x").ok();
-    assert!(!hub.log().contains("deleted"), "the audit trail has only committed changes");
+    assert!(!hub.log().contains("deleted"), "the audit log must contain only committed changes");
 
     disk.sql("ALTER TABLE unavailable RENAME TO inbox");
     operator.call("account delete eve").ok();
@@ -168,7 +170,9 @@ fn later_import_merges_without_restoring_deleted_accounts(disk: &Storage) {
         stage(&format!("account/{name}"), at_ms, json!({"Account": {"name": name, "role": "admin"}}));
     };
     stop(disk.hub().start());
-    ["ann", "bob", "eve"].into_iter().for_each(|name| stage_account(name, 1));
+    for name in ["ann", "bob", "eve"] {
+    stage_account(name, 1);
+    }
     stage("rule/bob/ops", 1, json!({"Rule": "read"}));
     stage("rule/eve/ops", 1, json!({"Rule": "read"}));
 
@@ -178,7 +182,9 @@ fn later_import_merges_without_restoring_deleted_accounts(disk: &Storage) {
     }
     let token = create_token(&mut hub.operator(), "bob");
     stop(hub);
-    ["carol", "dave", "eve", "fred"].into_iter().for_each(|name| stage_account(name, 2));
+    for name in ["carol", "dave", "eve", "fred"] {
+    stage_account(name, 2);
+    }
     stage("account/bob", 2, Value::Null);
 
     let hub = disk.hub().start();

@@ -70,13 +70,14 @@ fn upload_fails_if_database_loses_chunk(disk: &Storage) {
 
     disk.sql("DELETE FROM attachment_chunk");
     socket.send(&content[300_000..]);
-    assert!(http::read(&mut socket).body.contains("send it again"));
+    assert!(http::read(&mut socket).body.contains("upload it again"));
 }
 
 fn upload_is_streamed_and_cleaned_up_on_failure(disk: &Storage) {
     const CHUNKED: &str = "Transfer-Encoding: chunked";
     let hub = disk.hub().args(["--files", "1MiB", "--max-queue", "16KiB"]).start();
-    let (old, content) = (upload(&hub, "ops", &[7; 500_000]), content(900_000));
+    let old = upload(&hub, "ops", &[7; 500_000]);
+    let content = content(900_000);
     let wait_for = |files: usize, chunks: usize| {
         let rows = "SELECT (SELECT count(*) FROM attachment), (SELECT count(*) FROM attachment_chunk)";
         wait::until("the chunks", || (disk.sql(rows) == [format!("{files}|{chunks}")]).then_some(()));

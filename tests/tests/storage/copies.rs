@@ -47,7 +47,7 @@ fn check_reports_contents_and_detects_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let check = ["check", "--database"].map(AsRef::as_ref);
     let missing = hubbubd(dir.path(), &check);
-    assert!(missing.failed(2).contains("is this the data folder?"), "{missing:?}");
+    assert!(missing.failed(2).contains("check the data directory"), "{missing:?}");
 
     let mut hub = start(&dir);
     let mut bob = hub.named(Encoding::Json, "bob");
@@ -71,5 +71,5 @@ fn check_reports_contents_and_detects_corruption() {
     assert_eq!(damaged.code, Some(1), "{damaged:?}");
     assert!(damaged.stdout.contains("damaged   "), "{damaged:?}");
     let error = hub::builder().data_dir(dir.path()).try_start().err().unwrap();
-    assert!(error.contains("the database is damaged"), "{error}");
+    assert!(error.contains("the database is corrupt"), "{error}");
 }

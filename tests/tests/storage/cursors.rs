@@ -53,7 +53,8 @@ fn messages(client: &mut Client) -> Vec<Value> {
 /// Uses raw connections, because the client library would hide duplicates.
 fn pattern_cursor_resumes_across_servers_under_load(disk: &Storage) {
     let hubs = wait_linked(["alpha", "beta"].map(|name| start(disk, name)));
-    let (mut received, mut cursor) = (Vec::new(), Cursor { id: MessageId::default(), position: Some(0) });
+    let mut received = Vec::new();
+    let mut cursor = Cursor { id: MessageId::default(), position: Some(0) };
     let mut resume = |hub: &Hub| {
         for message in messages(&mut subscribe(hub, "k.>", &cursor.to_string())) {
             let id = parse_id(&message["id"]);

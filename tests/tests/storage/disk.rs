@@ -23,7 +23,7 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
     operator.call("subscribe $sys.server.disk").ok();
     let ballast = disk.fill();
     // The first few writes may still succeed.
-    let error = wait::until("a refusal", || {
+    let error = wait::until("a publish to be rejected", || {
         let reply = hub.client(Encoding::Json).call(&format!("publish alerts {}", "x".repeat(50_000)));
         reply.raw_json().get("error").cloned()
     });
@@ -45,7 +45,8 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
         ",
     );
     // Short messages fit until the pages that are in use are full.
-    let (mut bob, mut stored) = (hub.client(Encoding::Json), vec!["before".to_owned()]);
+    let mut bob = hub.client(Encoding::Json);
+    let mut stored = vec!["before".to_owned()];
     let rejection = loop {
         let text = format!("short{}", stored.len());
         let reply = bob.call(&format!("publish alerts {text}"));
@@ -56,7 +57,7 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
     };
     assert_eq!(rejection.code(), "storage");
     std::fs::remove_file(ballast).unwrap();
-    wait::until("room on the disk", || {
+    wait::until("a publish to succeed", || {
         hub.client(Encoding::Json).call("publish alerts after").raw_json().get("ok").cloned()
     });
     assert!(operator.event().get("data")["problem"].is_null());
@@ -85,7 +86,7 @@ fn deleting_channel_frees_disk_space() {
     wait::until("the full disk to be reported", || (!is_healthy()).then_some(()));
 
     hub.operator().call("delete big").ok();
-    wait::until("room on the disk", || try_publish("small", 500_000).then_some(()));
+    wait::until("a publish to succeed", || try_publish("small", 500_000).then_some(()));
     wait::until("the recovery to be reported", || is_healthy().then_some(()));
     drop(hub);
     drop(disk);

@@ -37,10 +37,10 @@ fn export_and_import_preserve_durable_message_ids(disk: &Storage) {
     let file = dir.path().join("alerts.jsonl");
     std::fs::write(&file, &exported).unwrap();
     assert_eq!(import(&new, &file), "imported 2500 messages\n");
-    assert!(export(&new, "alerts") == exported, "something has changed on the way");
-    assert!(import(&new, &file).starts_with("imported 0 messages; 2500 were there"));
+    assert!(export(&new, "alerts") == exported, "the import altered the messages");
+    assert!(import(&new, &file).starts_with("imported 0 messages; skipped 2500 already present"));
     // The source hub recognizes the duplicates too.
-    assert!(import(&old, &file).starts_with("imported 0 messages; 2500 were there"));
+    assert!(import(&old, &file).starts_with("imported 0 messages; skipped 2500 already present"));
     // New messages are ordered after the imported ones.
     new.client(Encoding::Text).call("publish alerts newer").ok();
     assert!(export(&new, "alerts").lines().last().unwrap().contains("\"newer\""));
@@ -58,7 +58,7 @@ fn import_into_non_durable_channel_applies_retention(disk: &Storage) {
     std::fs::write(&file, (1..=300).map(message).collect::<String>()).unwrap();
     assert!(
         import(&disk.new_like().hub().start(), &file).starts_with("imported 0 messages"),
-        "they have expired"
+        "the messages are older than the default retention"
     );
     assert_eq!(import(&hub, &file), "imported 300 messages\n");
     assert!(import(&hub, &file).starts_with("imported 0 messages"));
@@ -77,7 +77,7 @@ fn invalid_import_is_rejected_with_line_numbers(disk: &Storage) {
         ("{", "", 2, "line 1 of "),
         ("2026-05", "2081-01", 1, "in the future"),
         ("\"ops\"", "\"a..b\"", 1, "bad-channel"),
-        ("\"ops\"", "\"$sys.x\"", 1, "the channel of an imported message"),
+        ("\"ops\"", "\"$sys.x\"", 1, "invalid channel in an imported message"),
         ("\"seq\":1,", "", 1, "lines 1 to 1: bad-argument"),
     ] {
         std::fs::write(&file, valid.replacen(from, to, 1)).unwrap();
@@ -89,5 +89,5 @@ fn invalid_import_is_rejected_with_line_numbers(disk: &Storage) {
     let memory_hub = hub::builder().args(["--store=memory", "--cluster-secret=0123456789abcdef"]).start();
     std::fs::write(&file, valid).unwrap();
     let args = ["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), memory_hub.data_dir().as_os_str()];
-    assert!(hubbub(&memory_hub, args).failed(1).contains("needs a database"));
+    assert!(hubbub(&memory_hub, args).failed(1).contains("requires a shared database"));
 }

@@ -127,7 +127,7 @@ fn dead_letters_are_retried_once_and_only_by_their_group(disk: &Storage) {
     }
 
     let retry = Program::hubbub(&hub, ["groups", "--retry", "workers", "jobs"]).finish();
-    assert_eq!(retry.ok(), "retried 1 dead letter of the group workers of jobs\n");
+    assert_eq!(retry.ok(), "retried 1 dead letter of group workers on jobs\n");
     let job = settle_next(&mut worker, "ack");
     let fields = ["channel", "data", "headers", "attempt"].map(|field| job.get(field).clone());
     assert_eq!(fields, [json!("jobs"), json!([1]), headers, json!(1)]);
@@ -214,7 +214,9 @@ fn retried_publishes_keep_distinct_job_ids() {
     disk.sql("CREATE TRIGGER outage BEFORE INSERT ON job BEGIN SELECT raise(ABORT, 'injected failure'); END");
     let mut socket = hub.socket();
     socket.send(publishes.each_ref().map(|publish| format!("{publish}\n")).concat());
-    (0..3).for_each(|_| assert!(socket.expect_line().contains("storage")));
+    for _ in 0..3 {
+    assert!(socket.expect_line().contains("storage"));
+    }
 
     disk.sql("DROP TRIGGER outage");
     for publish in publishes {
@@ -243,7 +245,7 @@ fn group_with_since_receives_history_before_new_jobs(disk: &Storage) {
     // After several flushes in a row, the next one is delayed by two seconds.
     for n in 0..4 {
         publisher.call(&format!("publish busy.{n} x")).ok();
-        wait::until("the save", || {
+        wait::until("the flush", || {
             disk.sql(&format!("SELECT seq FROM history WHERE channel = 'busy.{n}'")).pop()
         });
     }
@@ -275,8 +277,8 @@ fn same_named_group_cannot_evict_dead_letters(disk: &Storage) {
     }
     dead_letter(&mut bob, "bob", "real");
     let senders = [0; 3].map(|_| admin.event().get("from").clone());
-    assert_eq!(senders, ["eve", "eve", "bob"], "a quarter of the channel is eve's");
-    hub.wait_for_log("quota of dead letters");
+    assert_eq!(senders, ["eve", "eve", "bob"], "eve is limited to a quarter of the channel");
+    hub.wait_for_log("dead-letter quota");
 }
 
 #[test]

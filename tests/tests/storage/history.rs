@@ -108,20 +108,20 @@ fn history_respects_count_and_size_limits(disk: &Storage) {
     for n in 0..30 {
         client.call(&format!("publish small {n}")).ok();
     }
-    assert_eq!(count(&mut client, "small"), 10, "messages of a channel");
+    assert_eq!(count(&mut client, "small"), 10, "per-channel message limit");
     let kilobyte = "x".repeat(1000);
     for _ in 0..30 {
         client.call(&format!("publish big {kilobyte}")).ok();
     }
     let retained = count(&mut client, "big");
-    assert!((1..5).contains(&retained), "bytes of a channel: {retained} messages of 1000 bytes within 5000");
+    assert!((1..5).contains(&retained), "per-channel size limit: {retained} messages of 1000 bytes in 5000 bytes");
     for n in 0..20 {
         for _ in 0..4 {
             client.call(&format!("publish many.{n} {kilobyte}")).ok();
         }
     }
     assert!(hub.stat("history_bytes") <= 12_000);
-    assert_eq!(count(&mut client, "small"), 10, "a busy channel does not push out a quiet one");
+    assert_eq!(count(&mut client, "small"), 10, "a busy channel must not evict a quiet one");
     assert!(count(&mut client, "many.19") >= 1);
 
     let other = disk.new_like();
@@ -226,7 +226,7 @@ fn eviction_before_flush_keeps_history_contiguous(disk: &Storage) {
     let mut hub = start();
     let mut client = hub.client(Encoding::Json);
     client.call("publish ops short").ok();
-    wait::until("the save", || disk.sql("SELECT seq FROM history WHERE channel = 'ops'").pop());
+    wait::until("the flush", || disk.sql("SELECT seq FROM history WHERE channel = 'ops'").pop());
 
     // The stored message would fit within the limit together with the last one, but that would
     // leave a gap.

@@ -43,7 +43,7 @@ fn message_count_includes_publishes_on_killed_server(disk: &Storage) {
 
     cluster.kill(1);
     let mut operator = cluster.hub(0).operator();
-    wait::until("the count", || {
+    wait::until("the message count to reach 3", || {
         (operator.call("channels alerts").json()["channels"][0]["messages"] == 3).then_some(())
     });
 }
@@ -140,7 +140,7 @@ fn retention_rules_delete_old_messages(disk: &Storage) {
     for _ in 0..5 {
         bob.call(&format!("publish small {}", "x".repeat(1000))).ok();
     }
-    wait::until("the end of their time", || {
+    wait::until("retention to delete the old messages", || {
         let remaining = disk.sql("SELECT channel FROM history WHERE channel IN ('audit.a', 'small')");
         (remaining == ["small", "small"]).then_some(())
     });
@@ -198,7 +198,9 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
             wait::within(wait::DEFAULT_TIMEOUT, || (count() > before).then_some(()));
             thread::sleep(Duration::from_millis(rng.u64(5..120)));
             hub.process().signal(rustix::process::Signal::KILL);
-            publishers.into_iter().enumerate().for_each(|(n, thread)| next[n] = thread.join().unwrap());
+            for (n, thread) in publishers.into_iter().enumerate() {
+            next[n] = thread.join().unwrap();
+            }
         });
         drop(hub);
     }
@@ -223,11 +225,11 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
     let mut total = 0;
     for (acknowledged, stored) in acknowledged.iter().zip(&stored) {
         for (n, receipt) in acknowledged.lock().unwrap().iter() {
-            assert_eq!(stored.get(n), Some(receipt), "{n} was acknowledged");
+            assert_eq!(stored.get(n), Some(receipt), "{n} was acknowledged but is not stored");
             total += 1;
         }
     }
-    assert!(total > kill_count(), "{total} messages were acknowledged");
+    assert!(total > kill_count(), "only {total} messages were acknowledged");
     println!("{total} acknowledged messages survived {} kills", kill_count());
 }
 
@@ -250,7 +252,7 @@ fn pipelined_lines_are_retried_in_order_and_stored_once(disk: &Storage) {
 
     set_failing(disk, true);
     writeln!(input, "{}", lines[..600].join("\n")).unwrap();
-    hub.wait_for_log("messages of kept channels are refused");
+    hub.wait_for_log("durable channels reject messages");
     set_failing(disk, false);
     writeln!(input, "{}", lines[600..].join("\n")).unwrap();
     drop(input);

@@ -71,7 +71,7 @@ fn expired_retained_messages_free_quota(disk: &Storage) {
         (disk.sql("SELECT count(*) FROM mqtt_retained") == ["0"]).then_some(())
     });
     // The quota is tracked in the cache, which is updated after the commit.
-    wait::until("their room to be free", || (sensor.publish("new", &payload, true) < UNSPECIFIED_ERROR).then_some(()));
+    wait::until("the quota to be released", || (sensor.publish("new", &payload, true) < UNSPECIFIED_ERROR).then_some(()));
 }
 
 /// Starts two linked servers on one database.
@@ -433,7 +433,7 @@ fn full_disk_fails_puback_but_delivers_live() {
     app.subscribe("state", 1);
 
     let ballast = disk.fill();
-    wait::until("a refusal", || {
+    wait::until("a publish to be rejected", || {
         (sensor.publish("filler", &"x".repeat(50_000), true) == UNSPECIFIED_ERROR).then_some(())
     });
     // A short message may still fit.
@@ -447,7 +447,7 @@ fn full_disk_fails_puback_but_delivers_live() {
     assert_eq!([sensor.expect(0x40)[2], sensor.expect(0x40)[2]].map(|code| code == UNSPECIFIED_ERROR), [true, false]);
 
     std::fs::remove_file(ballast).unwrap();
-    wait::until("room on the disk", || (sensor.publish("state", "off", true) < UNSPECIFIED_ERROR).then_some(()));
+    wait::until("a publish to succeed", || (sensor.publish("state", "off", true) < UNSPECIFIED_ERROR).then_some(()));
 }
 
 /// Starts two servers on PostgreSQL, then kills PostgreSQL.
@@ -464,7 +464,7 @@ fn start_with_outage(configure: fn(hub::Builder) -> hub::Builder) -> Option<(Clu
     offline.disconnect();
     // This commits the other session's disconnect and brings both indexes up to date.
     app.subscribe("c", 1);
-    wait::until("the second index", || (client(cluster.hub(1)).publish("b", "x", false) == 0).then_some(()));
+    wait::until("the second server's index", || (client(cluster.hub(1)).publish("b", "x", false) == 0).then_some(()));
 
     database.kill();
     Some((cluster, database, app))
@@ -517,7 +517,7 @@ fn server_without_database_access_serves_new_remote_subscription() {
 
     database.sql(&url, "ALTER ROLE cut_off NOLOGIN");
     let terminate = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = 'cut_off'";
-    wait::until("its connections to end", || (database.sql(&url, terminate).trim() == "0").then_some(()));
+    wait::until("the role's connections to close", || (database.sql(&url, terminate).trim() == "0").then_some(()));
 
     let mut app = APP.connect(cluster.hub(0));
     assert_eq!(app.subscribe("a", 1), 1);

@@ -49,7 +49,7 @@ fn flushed_history_survives_crash(disk: &Storage) {
     bob.call("publish ops hello").ok();
     let seen: Value = bob.call("publish ops seen").json()["id"].clone();
     bob.call("publish ops missed").ok();
-    wait::until("the last message on disk", || {
+    wait::until("the last message to be flushed", || {
         let rows = disk.sql("SELECT count(*) FROM history WHERE channel = 'ops'");
         (rows == ["3"]).then_some(())
     });

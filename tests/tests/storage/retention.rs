@@ -44,7 +44,9 @@ fn save(database: &mut dyn Database, messages: &[(String, Record<'_>)]) {
 
 /// Replays in pages of 20. Returns the sequence numbers, and the number of channel names that were examined.
 fn replay(reader: &mut dyn Reader, accept: impl Fn(&str) -> bool) -> (Vec<u64>, usize) {
-    let (mut seqs, examined, mut after) = (Vec::new(), Cell::new(0), Some(0));
+    let mut seqs = Vec::new();
+    let examined = Cell::new(0);
+    let mut after = Some(0);
     let accept = &|name: &str| {
         examined.set(examined.get() + 1);
         accept(name)
@@ -91,12 +93,14 @@ fn pages_are_full_and_complete_for_any_distribution(disk: &Storage) {
     messages.dedup_by_key(|(channel, record)| (channel.clone(), record.hlc, record.server));
     save(&mut *database, &messages);
 
-    let (mut reader, all) =
-        (database.reader().unwrap(), (0..12).map(|n| format!("c{n}")).collect::<Vec<_>>());
+    let mut reader = database.reader().unwrap();
+    let all: Vec<_> = (0..12).map(|n| format!("c{n}")).collect();
     for (count, is_named) in [(1, true), (3, true), (11, true), (1, false), (11, false)] {
         let names: Vec<&str> = all.iter().rev().take(count).map(String::as_str).collect();
         let accept = &|name: &str| names.contains(&name);
-        let (mut seqs, mut pages, mut after) = (Vec::new(), 0, Some(0));
+        let mut seqs = Vec::new();
+        let mut pages = 0;
+        let mut after = Some(0);
         while let Some(position) = after {
             let query = Query {
                 after,
@@ -109,7 +113,8 @@ fn pages_are_full_and_complete_for_any_distribution(disk: &Storage) {
             let page = history::read(&mut *reader, &query).unwrap();
             assert!(page.len() <= 30 && page.iter().is_sorted_by_key(|(_, record)| (record.hlc, record.server)));
             seqs.extend(page.iter().map(|(_, record)| record.seq));
-            (pages, after) = (pages + 1, page.resume_after());
+            pages += 1;
+            after = page.resume_after();
         }
 
         seqs.sort_unstable();

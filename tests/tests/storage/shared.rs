@@ -197,15 +197,18 @@ fn replacing_servers_under_load_loses_nothing_acknowledged(disk: &Storage) {
         |hub: &Hub| Connect { id: "app", expiry_s: 255, token: &token, ..Connect::default() }.connect(hub);
     connect(&hubs[0]).subscribe("door", 1);
 
-    let (orders, mut files, mut revoked) = (Mutex::new(BTreeSet::new()), Vec::new(), Vec::new());
+    let orders = Mutex::new(BTreeSet::new());
+    let mut files = Vec::new();
+    let mut revoked = Vec::new();
     for generation in 3..3 + REPLACEMENTS {
-        let (victim, has_started) = (hubs.remove(0), AtomicBool::new(false));
+        let victim = hubs.remove(0);
+        let has_started = AtomicBool::new(false);
         let addr = victim.addr();
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 orders.lock().unwrap().extend(publish_until_killed(addr, &token, generation, &has_started))
             });
-            wait::until("the load", || has_started.load(Ordering::Relaxed).then_some(()));
+            wait::until("the publisher to start", || has_started.load(Ordering::Relaxed).then_some(()));
             let mut admin = victim.operator();
             files.push(upload(&victim, &token, &generation.to_string()));
             admin.call("schedule reminders 1h later").ok();
@@ -217,7 +220,8 @@ fn replacing_servers_under_load_loses_nothing_acknowledged(disk: &Storage) {
         hubs.push(start_replacement(disk, &run_dir, generation));
     }
 
-    let (last, orders) = (&hubs[2], orders.into_inner().unwrap());
+    let last = &hubs[2];
+    let orders = orders.into_inner().unwrap();
     let mut reader = last.operator();
     reader.call("subscribe orders since=1h").ok();
     let stored: Vec<_> =
@@ -248,7 +252,7 @@ fn eviction_spares_channel_with_remote_subscribers() {
     for channel in ["watched", "unused"] {
         publisher.call(&format!("publish {channel} old")).ok();
     }
-    wait::until("both to be saved", || (stored() == ["unused", "watched"]).then_some(()));
+    wait::until("both messages to be flushed", || (stored() == ["unused", "watched"]).then_some(()));
 
     for n in 0..30 {
         publisher.call(&format!("publish new.{n} x")).ok();
@@ -271,7 +275,7 @@ fn data_directory_records_cluster_database() {
     cluster.terminate(1);
 
     fs::remove_file(&file).unwrap();
-    let log = cluster.builder_for(1).try_start().err().expect("the start is refused");
+    let log = cluster.builder_for(1).try_start().err().expect("startup should fail");
     assert!(log.contains("missing") && !file.exists(), "{log}");
 }
 
@@ -281,7 +285,7 @@ fn server_with_own_database_cannot_split_local_cluster() {
     stop(&mut disk.hub().start());
 
     let log =
-        cluster.builder().name("beta").data_dir(disk.path()).try_start().err().expect("the start is refused");
+        cluster.builder().name("beta").data_dir(disk.path()).try_start().err().expect("startup should fail");
     assert!(log.contains("hubbubd migrate --data-dir"), "{log}");
 }
 
@@ -322,7 +326,7 @@ fn backup_locates_database_or_explains_its_absence() {
     let by_directory = ["--data-dir", directory.to_str().unwrap()];
     assert!(backup(&by_directory).ok().contains("@blue"));
     stop(&mut second);
-    assert_fails(backup(&by_directory), "select that with --cluster");
+    assert_fails(backup(&by_directory), "which --cluster selects");
 
     let _in_memory = unnamed().name("volatile").args(["--cluster", "red", "--store", "memory"]).start();
     assert_fails(backup(&["--name", "volatile"]), "--store memory has no database");

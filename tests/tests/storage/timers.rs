@@ -162,7 +162,7 @@ fn cli_replaces_and_cancels_by_key() {
         hubbub(&hub, ["pub", "ops", text, "--in", "1h", "--schedule-key", "backup"]).ok();
     }
     assert_eq!(list_schedules(&mut hub.operator(), "data"), ["second"]);
-    assert_eq!(hubbub(&hub, ["schedules", "ops", "--cancel-key", "backup"]).ok(), "cancelled backup\n");
+    assert_eq!(hubbub(&hub, ["schedules", "ops", "--cancel-key", "backup"]).ok(), "canceled backup\n");
     assert!(list_schedules(&mut hub.operator(), "data").is_empty());
     hubbub(&hub, ["pub", "ops", "x", "--schedule-key", "backup"]).failed(2);
 }

@@ -27,7 +27,7 @@ pub const ATTACKS: &[(&str, &str)] = &[
     ("unfinished CSI", "\u{1b}[7777"),
     ("device control string", "\u{1b}P$q\"p\u{1b}\\"),
     ("application command, privacy message, string", "\u{1b}_owned\u{1b}\\\u{1b}^owned\u{1b}\\\u{1b}Xowned\u{1b}\\"),
-    ("questions", "\u{1b}[7777;6n\u{1b}[7777c\u{1b}]11;?owned\u{7}"),
+    ("terminal queries", "\u{1b}[7777;6n\u{1b}[7777c\u{1b}]11;?owned\u{7}"),
     ("other character sets", "\u{e}\u{1b}(0lqqqk\u{f}\u{1b}n"),
     ("bell", "\u{7}\u{7}\u{7}"),
     ("backspaces", "12345\u{8}\u{8}\u{8}\u{8}\u{8}\u{8}\u{8}\u{8}\u{8}\u{8}\u{8}\u{8}54321"),
@@ -64,10 +64,10 @@ pub const ATTACKS: &[(&str, &str)] = &[
     ("noncharacters", "\u{fdd0}\u{fdef}\u{fffe}\u{ffff}\u{1ffff}\u{10ffff}"),
     ("unassigned", "\u{378}\u{2fe0}\u{50000}\u{e0080}"),
     ("musical controls and shorthand", "\u{1d173}\u{1d17a}\u{1bca0}\u{1bca3}"),
-    ("frames of one's own", "│ │ ┌──┐ └──┘ ║ ═ ├┤"),
-    ("markup of logs", "*bold* `code` <script>alert(1)</script> %s%n ${HOME} $(id)"),
-    ("blanks of all kinds", "a\u{a0}b\u{2000}c\u{2003}d\u{3000}e\u{1680}f\u{205f}g"),
-    ("nothing but blanks", "                                        \u{3000}\u{a0}"),
+    ("box-drawing characters", "│ │ ┌──┐ └──┘ ║ ═ ├┤"),
+    ("markup and format strings", "*bold* `code` <script>alert(1)</script> %s%n ${HOME} $(id)"),
+    ("Unicode spaces", "a\u{a0}b\u{2000}c\u{2003}d\u{3000}e\u{1680}f\u{205f}g"),
+    ("only whitespace", "                                        \u{3000}\u{a0}"),
 ];
 
 /// Long payloads, as `(name, prefix, repeated text, repetitions)`.
@@ -86,7 +86,7 @@ const LONG_ATTACKS: &[(&str, &str, &str, usize)] = &[
     ("10,000 tabs", "", "\t", 10_000),
     ("1,000 escapes", "", "\u{1b}", 1_000),
     ("10,000 overrides", "", "\u{202e}", 10_000),
-    ("10,000 blanks", "a", " ", 10_000),
+    ("10,000 spaces", "a", " ", 10_000),
     ("1,000 flags", "", "🇩🇪", 1_000),
     ("3,000 short words", "", "ab ", 3_000),
 ];
@@ -200,7 +200,7 @@ fn scanner_detects_unescaped_attacks() {
         "link",
         "unfinished OSC",
         "device control string",
-        "questions",
+        "terminal queries",
         "other character sets",
         "bell",
         "backspaces",

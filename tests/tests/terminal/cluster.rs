@@ -22,7 +22,7 @@ fn failover_preserves_drafts_and_conversations() {
     wait_for_status(&bob, " bob@alpha · ");
     wait_for_status(&bob, " · 3 servers");
     let mut eve = text_client(cluster.hub(2), "eve");
-    wait::until("both to listen", || {
+    wait::until("both terminals to subscribe", || {
         let reply = eve.call("publish dev before");
         reply.ok().contains("to 2").then_some(())
     });
@@ -38,7 +38,7 @@ fn failover_preserves_drafts_and_conversations() {
     bob.wait_for_input("› half a sentence");
     cluster.kill(0);
     bob.wait_for_text("* │ disconnected: ");
-    bob.wait_for("another server in the line of state", |screen| {
+    bob.wait_for("another server in the status line", |screen| {
         let status = status_line(screen);
         (status.starts_with(" bob@") && !status.starts_with(" bob@alpha") && status.contains("· connected"))
             .then_some(())
@@ -54,7 +54,7 @@ fn failover_preserves_drafts_and_conversations() {
     bob.wait_for_input("› another half");
     bob.wait_for_text("eve │ before");
     bob.press("alt-4");
-    bob.wait_for_text("what was written is lost");
+    bob.wait_for_text("messages sent meanwhile were lost");
 }
 
 /// Waits until the status line counts more than `seconds` without a connection, and returns its count.
@@ -62,8 +62,8 @@ fn failover_preserves_drafts_and_conversations() {
 fn offline_longer_than(terminal: &Terminal, seconds: u64) -> u64 {
     terminal.wait_for(&format!("more than {seconds} s without a connection"), |screen| {
         let status = status_line(screen);
-        let (_, rest) = status.split_once("no connection for ")?;
-        let (count, _) = rest.split_once(" s, trying again")?;
+        let (_, rest) = status.split_once("offline for ")?;
+        let (count, _) = rest.split_once(" s, reconnecting")?;
         count.parse::<u64>().ok().filter(|count| *count > seconds)
     })
 }
@@ -83,14 +83,14 @@ fn outage_shows_elapsed_time_and_allows_typing() {
     offline_longer_than(&bob, seconds);
     let hub = hub::builder().name("alpha").data_dir(data.path()).listen(addr).start();
     wait_for_status(&bob, "· connected");
-    bob.wait_for_text("* │ connected again to alpha as bob");
+    bob.wait_for_text("* │ reconnected to alpha as bob");
     bob.wait_for_input("› typed in the dark");
     wait_for_subscribers(&hub, "ops", 1);
     let mut eve = hub.named(Encoding::Json, "eve");
     eve.call("publish ops here we are again").ok();
     bob.wait_for_text("eve │ here we are again");
     bob.press("enter");
-    wait::until("his word", || {
+    wait::until("bob's message", || {
         (eve.call("history ops 1").json()["messages"][0]["data"] == "typed in the dark").then_some(())
     });
 }
@@ -100,7 +100,7 @@ fn missed_messages_are_shown_in_order() {
     let mut cluster = Cluster::joined(2);
     let bob = connect_to(&cluster, 0, "bob");
     let mut eve = text_client(cluster.hub(1), "eve");
-    wait::until("bob to listen", || eve.call("publish ops one").ok().contains("to 1").then_some(()));
+    wait::until("bob to subscribe", || eve.call("publish ops one").ok().contains("to 1").then_some(()));
     bob.wait_for_text("eve │ one");
     cluster.hub(0).pause();
     for word in ["two", "three", "four"] {
@@ -125,7 +125,7 @@ fn unresponsive_server_triggers_failover() {
     wait_for_status(&bob, " bob@alpha · ");
     wait_for_status(&bob, " · 2 servers");
     cluster.hub(0).pause();
-    bob.wait_for_text("disconnected: no sign of life from the hub");
+    bob.wait_for_text("disconnected: no data from the hub");
     wait_for_status(&bob, " bob@beta · ");
     cluster.hub(0).process().resume();
 }

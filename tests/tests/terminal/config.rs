@@ -17,7 +17,7 @@ fn user_config_applies_unless_overridden_by_flag() {
     let bob = Terminal::builder().hub(&hub).home(home.path()).start();
     wait_for_conversation(&bob, "ops");
     wait_for_status(&bob, " robert@alpha");
-    bob.wait_until_absent("1 person");
+    bob.wait_until_absent("1 member");
     bob.type_line("hello");
     bob.wait_for_text("│       robert │ hello");
     bob.press("ctrl-k");
@@ -43,12 +43,12 @@ fn config_errors_are_reported_with_location_before_startup() {
         home_with_config("bel = 'never'\nscrollback = 7\n[keys]\nswitcher = 'ctrl-kk'\nswicher = 'ctrl-g'\n");
     let bob = start_with_home(&hub, &home);
     assert_eq!(bob.exit_code(), 2);
-    bob.wait_for("a line for each mistake", |screen| {
+    bob.wait_for("one line per error", |screen| {
         let rows: Vec<String> = screen.rows(0, screen.size().1).collect();
         (rows.iter().filter(|row| row.starts_with("hubbub: ")).count() == 3).then_some(())
     });
     for expected in
-        ["terminal.toml:1:1: there is no \"bel\"; is bell meant?", "terminal.toml:2:14: scrollback: "]
+        ["terminal.toml:1:1: unknown setting \"bel\"; did you mean bell?", "terminal.toml:2:14: scrollback: "]
     {
         bob.wait_for(expected, |screen| unwrapped(screen).contains(expected).then_some(()));
     }
@@ -56,7 +56,7 @@ fn config_errors_are_reported_with_location_before_startup() {
     let home = home_with_config("[keys]\nswicher = 'ctrl-g'\n");
     let bob = start_with_home(&hub, &home);
     assert_eq!(bob.exit_code(), 2);
-    bob.wait_for("what is meant", |screen| unwrapped(screen).contains("is switcher meant?").then_some(()));
+    bob.wait_for("the suggestion", |screen| unwrapped(screen).contains("did you mean switcher?").then_some(()));
     let bob = Terminal::start(&hub, &["--config", "nowhere.toml"]);
     assert_eq!(bob.exit_code(), 2);
     bob.wait_for_text("cannot read nowhere.toml: ");
@@ -72,7 +72,7 @@ fn unwrapped(screen: &vt100::Screen) -> String {
 /// unchanged.
 fn assert_ui_never_started(terminal: &Terminal) {
     let bytes = terminal.raw_output();
-    assert!(!String::from_utf8_lossy(&bytes).contains("\x1b[?1049h"), "the terminal was taken");
+    assert!(!String::from_utf8_lossy(&bytes).contains("\x1b[?1049h"), "the alternate screen was entered");
     terminal.assert_restored();
 }
 
@@ -84,7 +84,7 @@ fn previous_session_is_restored() {
     bob.type_line("/join web ops noise");
     wait_for_conversation(&bob, "noise");
     bob.type_line("/mute");
-    wait_for_status(&bob, "noise is muted");
+    wait_for_status(&bob, "muted noise");
     bob.type_line("/query eve");
     wait_for_conversation(&bob, "eve");
     bob.press("alt-3");

@@ -25,7 +25,7 @@ fn hub_shutdown_is_shown_and_ui_keeps_running() {
     wait_for_status(&bob, "· connected");
     hub.terminate();
     bob.wait_for_text("* │ closing: ");
-    wait_for_status(&bob, "no connection for ");
+    wait_for_status(&bob, "offline for ");
     assert!(hub.wait_exit().success());
     bob.type_text("still here");
     bob.wait_for_input("! still here");
@@ -65,7 +65,7 @@ fn extreme_sizes_do_not_crash() {
     let mut eve = text_client(&hub, "eve");
     for (rows, columns) in [(1, 1), (2, 5), (5, 2), (3, 3), (200, 500)] {
         let bob = ops_terminal(&hub, "bob").size(rows, columns).start();
-        bob.wait_for("the terminal to be taken", |screen| screen.alternate_screen().then_some(()));
+        bob.wait_for("the alternate screen", |screen| screen.alternate_screen().then_some(()));
         bob.type_text("ab");
         for key in ["f1", "ctrl-c", "ctrl-k", "ctrl-c", "ctrl-f", "ctrl-c", "alt-c", "ctrl-c", "page-up"] {
             bob.press(key);

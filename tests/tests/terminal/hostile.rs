@@ -40,7 +40,7 @@ impl Frame {
             |(row, column)| {
                 let found = screen.cell(row, column).map(vt100::Cell::contents).unwrap_or_default();
                 let is_intact = !found.is_empty() && self.glyphs.contains(found);
-                (!is_intact).then(|| format!("{found:?} stands at row {row}, column {column}"))
+                (!is_intact).then(|| format!("unexpected {found:?} at row {row}, column {column}"))
             },
         )
     }
@@ -59,7 +59,7 @@ fn find_defect(screen: &vt100::Screen, frame: &Frame) -> Option<String> {
 /// that the terminal is unaffected.
 pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame) {
     let mut eve = hub.named(Encoding::Json, "eve");
-    wait::until("bob to listen", || (eve.call("publish ops hello").json()["subscribers"] == 1).then_some(()));
+    wait::until("bob to subscribe", || (eve.call("publish ops hello").json()["subscribers"] == 1).then_some(()));
     terminal.wait_for_text("hello");
     terminal.type_text(DRAFT);
     terminal.wait_for_text(DRAFT);
@@ -84,16 +84,16 @@ pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame
             let defect = terminal.with_screen(|screen| find_defect(screen, frame));
             panic!("{name}: {}\n{}", defect.unwrap_or_default(), terminal.framed());
         }
-        assert_eq!(terminal.bells(), 0, "{name} has rung");
-        assert_eq!(terminal.clipboard(), None, "{name} is on the clipboard");
+        assert_eq!(terminal.bells(), 0, "{name} rang the bell");
+        assert_eq!(terminal.clipboard(), None, "{name} wrote to the clipboard");
         let current_title = terminal.title();
-        assert!(current_title == title || !current_title.contains("owned"), "{name} has made the title {current_title:?}");
-        assert!(!current_title.chars().any(char::is_control), "{name} has made the title {current_title:?}");
+        assert!(current_title == title || !current_title.contains("owned"), "{name} set the title to {current_title:?}");
+        assert!(!current_title.chars().any(char::is_control), "{name} set the title to {current_title:?}");
         let bytes = terminal.raw_output();
         // The last escape sequence may be incomplete, so it is scanned in the next round.
         let end = bytes.iter().rposition(|byte| *byte == b'\x1b').unwrap_or(0).max(checked);
         let found = find_leaks(&bytes[checked..end], frame.is_allowed);
-        assert!(found.is_empty(), "{name}: what only an attack can bring reached the terminal: {found:?}");
+        assert!(found.is_empty(), "{name}: unescaped content reached the terminal: {found:?}");
         checked = end;
     }
 }
@@ -154,7 +154,9 @@ fn flood_loses_no_keystrokes() {
     for n in 0..FLOOD {
         eve.send(&format!("publish ops message number {n}"));
         if n % (FLOOD / text.len()) == 0 {
-            letters.by_ref().take(1).for_each(|letter| bob.type_text(&letter.to_string()));
+            if let Some(letter) = letters.next() {
+            bob.type_text(&letter.to_string());
+            }
         }
     }
     bob.type_text(letters.as_str());

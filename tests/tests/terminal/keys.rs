@@ -7,9 +7,9 @@ use rustix::process::Signal;
 
 /// Publishes `count` numbered messages to `channel`.
 fn publish_numbered(client: &mut Client, channel: &str, prefix: &str, count: usize) {
-    (0..count).for_each(|n| {
-        client.call(&format!("publish {channel} {prefix} {n}")).ok();
-    });
+    for n in 0..count {
+    client.call(&format!("publish {channel} {prefix} {n}")).ok();
+    }
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn tab_completes_commands_channels_names_and_services() {
     bob.type_text("/who");
     bob.press("tab");
     bob.wait_for_input("› /who");
-    bob.wait_for_text("list who receives a channel's messages");
+    bob.wait_for_text("list a channel's subscribers");
     bob.press("tab");
     bob.wait_for_input("› /whoami");
     bob.press("down");
@@ -31,7 +31,7 @@ fn tab_completes_commands_channels_names_and_services() {
     bob.wait_for_input("› /whoami");
     bob.press("escape");
     bob.wait_for_input("› /who");
-    bob.wait_until_absent("list who receives");
+    bob.wait_until_absent("list a channel's");
     bob.press("ctrl-u");
     bob.type_text("/join dev.");
     bob.press("tab");
@@ -71,7 +71,7 @@ fn input_history_persists_without_secrets() {
     bob.type_line("the first line");
     bob.wait_for_text("bob │ the first line");
     bob.type_line(&format!("/operator {}", hub.token()));
-    bob.wait_for_text("you are an operator");
+    bob.wait_for_text("logged in as operator");
     bob.type_line("/nick robert");
     wait_for_status(&bob, " robert@");
     bob.type_line("/quit");
@@ -93,9 +93,9 @@ fn input_history_persists_without_secrets() {
         bob.wait_for_input(expected);
     }
     bob.press("ctrl-r");
-    bob.wait_for_text("typed before: ");
+    bob.wait_for_text("history: ");
     bob.type_text("first");
-    bob.wait_for_text("typed before: first  1");
+    bob.wait_for_text("history: first  1");
     bob.press("enter");
     bob.wait_for_input("› the first line");
     assert!(!bob.screen().contains(&hub.token()));
@@ -201,7 +201,7 @@ fn search_steps_through_matches() {
     bob.press("enter");
     bob.wait_for_text("a needle here");
     bob.press("enter");
-    bob.wait_for_text("no more; Esc leaves");
+    bob.wait_for_text("no more matches; Esc to close");
     bob.press("down");
     bob.wait_for_text("the second Needle");
     bob.press("escape");
@@ -219,11 +219,11 @@ fn copy_mode_copies_to_clipboard() {
     bob.wait_for_text("line 2");
     bob.press("alt-c");
     wait_for_status(&bob, "copy: arrows move");
-    assert!(!bob.modes().mouse, "the terminal's own selection works meanwhile");
+    assert!(!bob.modes().mouse, "copy mode must release the mouse for native selection");
     for key in ["up", "space", "up"] {
         bob.press(key);
     }
-    wait_for_status(&bob, "Space unmarks");
+    wait_for_status(&bob, "Space cancels the range");
     bob.press("enter");
     wait_for_status(&bob, "copied 2 messages");
     assert_eq!(bob.clipboard().as_deref(), Some("eve: line 0\neve: line 1"));
@@ -262,7 +262,7 @@ fn first_ctrl_c_clears_draft_and_second_quits() {
     let bob = start_user(&hub, "bob");
     bob.type_text("not to be sent");
     bob.press("ctrl-c");
-    wait_for_status(&bob, "Ctrl-C again quits");
+    wait_for_status(&bob, "press Ctrl-C again to quit");
     bob.wait_for_input("›");
     bob.press("up");
     bob.wait_for_input("› not to be sent");
@@ -275,7 +275,7 @@ fn first_ctrl_c_clears_draft_and_second_quits() {
     bob.press("ctrl-u");
     // On an empty line, Ctrl-D starts to quit, as in a shell.
     bob.press("ctrl-d");
-    wait_for_status(&bob, "Ctrl-C again quits");
+    wait_for_status(&bob, "press Ctrl-C again to quit");
     bob.press("ctrl-c");
     assert_eq!(bob.exit_code(), 0);
     bob.assert_restored();
@@ -285,25 +285,25 @@ fn first_ctrl_c_clears_draft_and_second_quits() {
 fn keys_toggle_sidebars_and_mute_conversation() {
     let hub = Hub::start();
     let bob = start_user(&hub, "bob");
-    bob.wait_for_text("│ 1 person");
+    bob.wait_for_text("│ 1 member");
     bob.press("alt-p");
-    bob.wait_until_absent("1 person");
+    bob.wait_until_absent("1 member");
     bob.press("alt-b");
     bob.wait_until_absent("2 ops");
     bob.press("alt-p");
     bob.press("alt-b");
-    bob.wait_for_text("│ 1 person");
+    bob.wait_for_text("│ 1 member");
     wait_for_sidebar_entry(&bob, 2, "ops");
     bob.press("alt-m");
-    wait_for_status(&bob, "ops is muted");
+    wait_for_status(&bob, "muted ops");
     bob.wait_for_text(" ops (muted)");
     bob.press("alt-1");
-    bob.wait_for_text("what the hub says");
+    bob.wait_for_text("notices from the hub");
     let mut eve = text_client(&hub, "eve");
     eve.call("publish ops bob, are you there?").ok();
     wait_for_sidebar_entry(&bob, 2, "ops 1");
     let row = bob.row_of("2 ops");
-    assert!(bob.cell(row, 2).dim(), "what is silent is dim");
+    assert!(bob.cell(row, 2).dim(), "a muted conversation must be dimmed");
     assert_eq!(bob.bells(), 0);
 }
 
@@ -311,13 +311,13 @@ fn keys_toggle_sidebars_and_mute_conversation() {
 fn ctrl_l_redraws_screen() {
     let hub = Hub::start();
     let bob = start_user(&hub, "bob");
-    bob.wait_for_text("1 person");
+    bob.wait_for_text("1 member");
     let before = bob.raw_output().len();
     bob.press("ctrl-l");
-    wait::until("a whole frame", || {
+    wait::until("a full redraw", || {
         let bytes = bob.raw_output();
         let new = String::from_utf8_lossy(&bytes[before..]).into_owned();
-        (new.contains("\x1b[2J") && new.contains("1 person")).then_some(())
+        (new.contains("\x1b[2J") && new.contains("1 member")).then_some(())
     });
 }
 
@@ -338,7 +338,7 @@ fn ctrl_z_suspends_and_fg_resumes() {
     let stopped = child_of(shell.pid());
     assert_eq!(state_of(stopped), "T");
     shell.type_line("meanwhile");
-    wait::until("the shell to have read it", || {
+    wait::until("the shell to read the line", || {
         String::from_utf8_lossy(&shell.raw_output()).contains("read meanwhile").then_some(())
     });
     wait_for_conversation(&shell, "ops");
@@ -353,7 +353,7 @@ fn ctrl_z_suspends_and_fg_resumes() {
 /// Returns the PID of the only child of `parent`.
 fn child_of(parent: u32) -> u32 {
     let children = std::fs::read_to_string(format!("/proc/{parent}/task/{parent}/children")).unwrap();
-    children.trim().parse().unwrap_or_else(|_| panic!("one child of {parent}: {children:?}"))
+    children.trim().parse().unwrap_or_else(|_| panic!("expected one child of {parent}: {children:?}"))
 }
 
 /// Returns the state letter from `/proc/PID/stat`.

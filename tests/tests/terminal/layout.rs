@@ -22,7 +22,7 @@ fn sample_conversation(hub: &Hub) -> Terminal {
     let bob = ops_terminal(hub, "bob").args(joins).size(24, 80).start();
     wait_for_conversation(&bob, "noise");
     bob.type_line("/mute");
-    wait_for_status(&bob, "noise is muted");
+    wait_for_status(&bob, "muted noise");
     bob.press("escape");
     wait_for_status(&bob, " ms · connected");
     bob.press("alt-2");
@@ -108,14 +108,16 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
     }
     bob.wait_for_text("line 59");
     bob.type_text("a draft that is longer than what a small screen has room for in one of its lines");
-    (0..20).for_each(|_| bob.press("left"));
+    for _ in 0..20 {
+    bob.press("left");
+    }
     bob.press("page-up");
     let after_one_page = bob.wait_for_text("newer messages, press End");
     bob.press("page-up");
     bob.wait_until_absent(&after_one_page);
     bob.wait_for_text("newer messages, press End");
     wait_for_status(&bob, " ms · connected");
-    bob.wait_for_text("1 person");
+    bob.wait_for_text("1 member");
     let snapshot = |screen: &vt100::Screen| {
         // Skip the status line, which changes independently.
         let lines: Vec<String> = (0..24).filter(|row| *row != 22).map(|row| row_text(screen, row)).collect();
@@ -131,7 +133,7 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
             (drawn && left.is_some_and(|c| !c.is_empty())).then_some(())
         });
         bob.resize(24, 100);
-        bob.wait_for("the screen as it was", |screen| (snapshot(screen) == before).then_some(()));
+        bob.wait_for("the original screen", |screen| (snapshot(screen) == before).then_some(()));
     }
     bob.type_text("X");
     bob.wait_for_text("room forX in");
@@ -152,7 +154,7 @@ fn sender_color(terminal: &Terminal, name: &str, text: &str) -> vt100::Color {
         let letters = (0..3).map(|n| terminal.cell(row, column + n).contents().to_owned());
         letters.collect::<String>() == name
     });
-    terminal.cell(row, found.expect("the name stands there")).fgcolor()
+    terminal.cell(row, found.expect("the row contains the name")).fgcolor()
 }
 
 #[test]
@@ -197,7 +199,7 @@ fn documentation_screenshot_is_current() {
     let bob = ops_terminal(&hub, "bob").args(["--join", "dev", "--join", "alerts"]).start();
     wait_for_conversation(&bob, "alerts");
     bob.type_line("/mute");
-    wait_for_status(&bob, "alerts is muted");
+    wait_for_status(&bob, "muted alerts");
     bob.press("escape");
     wait_for_status(&bob, " ms · connected");
     bob.press("alt-2");
@@ -218,7 +220,7 @@ fn documentation_screenshot_is_current() {
     }
     carol.call("msg bob shall I tell the customers now, or after us-1?").ok();
     wait_for_sidebar_entry(&bob, 5, "@carol 1!");
-    bob.wait_for_text("│ 4 people");
+    bob.wait_for_text("│ 4 members");
     bob.type_text("us-1 is next, tell them when it is d");
     wait_for_status(&bob, " ms · connected · 1 server");
     assert_screen(&bob, "tour");
@@ -251,6 +253,6 @@ fn check_screenshot(document: &str) {
         return;
     }
     let update = std::env::var_os("UPDATE_SCREENS").is_some_and(|value| value != "0");
-    assert!(update, "{document} shows an old screen; UPDATE_SCREENS=1 renews it:\n{expected}");
+    assert!(update, "{document} has an outdated screenshot; run with UPDATE_SCREENS=1 to update it:\n{expected}");
     std::fs::write(&path, format!("{before}{START}{expected}{END}{after}")).unwrap();
 }

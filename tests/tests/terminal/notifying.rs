@@ -16,7 +16,7 @@ fn start_bob(hub: &Hub, home: &tempfile::TempDir) -> Terminal {
 /// Waits until the bell has rung `times` times in total.
 #[track_caller]
 fn wait_for_bells(terminal: &Terminal, times: usize) {
-    wait::until(&format!("{times} rings of {}", terminal.bells()), || {
+    wait::until(&format!("{times} bells (currently {})", terminal.bells()), || {
         (terminal.bells() == times).then_some(())
     });
 }
@@ -25,7 +25,7 @@ fn wait_for_bells(terminal: &Terminal, times: usize) {
 #[track_caller]
 fn wait_for_title(terminal: &Terminal, title: &str) {
     let matched = wait::within(wait::DEFAULT_TIMEOUT, || (terminal.title() == title).then_some(()));
-    assert!(matched.is_some(), "the title is {:?} and not {title:?}", terminal.title());
+    assert!(matched.is_some(), "the title is {:?}, expected {title:?}", terminal.title());
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn mentions_ring_bell_and_update_title() {
     wait_for_title(&bob, "(1) dev · hubbub");
     bob.type_line("/quit");
     assert_eq!(bob.exit_code(), 0);
-    assert_eq!(bob.title(), "", "the title is what it was");
+    assert_eq!(bob.title(), "", "the title must be restored");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
     assert_eq!(bob.bells(), 0);
     // Report a loss of focus, then publish until the UI has processed it.
     bob.send(b"\x1b[O");
-    wait::until("a ring", || {
+    wait::until("the bell", || {
         eve.call("publish ops bob, is this seen?").ok();
         (bob.bells() > 0).then_some(())
     });
@@ -99,7 +99,7 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
     bob.press("alt-3");
     wait_for_conversation(&bob, "dev");
     bob.press("alt-m");
-    wait_for_status(&bob, "dev is muted");
+    wait_for_status(&bob, "muted dev");
     bob.press("alt-2");
     wait_for_conversation(&bob, "ops");
     eve.call("publish dev bob, in a silent place").ok();
@@ -145,7 +145,7 @@ fn away_status_lasts_until_next_key() {
     bob.wait_until_idle(Duration::from_millis(20));
     bob.type_text("b");
     wait_for_welcome("welcome: ask me anything");
-    bob.wait_for("the state without it", |screen| {
+    bob.wait_for("the away status to be cleared", |screen| {
         (!crate::people::status_line(screen).contains("at lunch")).then_some(())
     });
     bob.wait_for_input("› b");

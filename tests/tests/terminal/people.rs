@@ -29,11 +29,11 @@ impl BuilderExt for Builder {
 
 /// Creates a home directory whose `terminal.toml` contains `text`.
 pub fn home_with_config(text: &str) -> tempfile::TempDir {
-    let home = tempfile::tempdir().expect("a temporary folder can be made");
+    let home = tempfile::tempdir().expect("failed to create a temporary directory");
     let dir = home.path().join("config/hubbub");
     std::fs::create_dir_all(&dir)
         .and_then(|()| std::fs::write(dir.join("terminal.toml"), text))
-        .expect("a configuration can be written");
+        .expect("failed to write the configuration");
     home
 }
 
@@ -46,7 +46,7 @@ pub fn text_client(hub: &Hub, name: &str) -> Client {
 #[track_caller]
 pub fn wait_for_conversation(terminal: &Terminal, conversation: &str) {
     let start = format!(" {conversation} ");
-    terminal.wait_for(&format!("{conversation} at the top"), |screen| {
+    terminal.wait_for(&format!("{conversation} in the header"), |screen| {
         (row_text(screen, 0) + " ").starts_with(&start).then_some(())
     });
 }
@@ -54,14 +54,14 @@ pub fn wait_for_conversation(terminal: &Terminal, conversation: &str) {
 /// Waits until the header contains `text`.
 #[track_caller]
 pub fn wait_for_header(terminal: &Terminal, text: &str) {
-    terminal.wait_for(&format!("{text:?} at the top"), |screen| row_text(screen, 0).contains(text).then_some(()));
+    terminal.wait_for(&format!("{text:?} in the header"), |screen| row_text(screen, 0).contains(text).then_some(()));
 }
 
 /// Waits until sidebar entry `number` reads `text`: a conversation's name and its unread counts.
 #[track_caller]
 pub fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
     let start = format!("{number} ");
-    terminal.wait_for(&format!("{number} {text:?} at the left"), |screen| {
+    terminal.wait_for(&format!("{number} {text:?} in the sidebar"), |screen| {
         let rows = (1..screen.size().0).map(|row| row_text(screen, row));
         let found = rows.filter_map(|row| row.split_once('│').map(|(left, _)| left.to_owned()));
         found
@@ -74,7 +74,7 @@ pub fn wait_for_sidebar_entry(terminal: &Terminal, number: usize, text: &str) {
 /// Waits until the status line contains `text`, and returns the line.
 #[track_caller]
 pub fn wait_for_status(terminal: &Terminal, text: &str) -> String {
-    terminal.wait_for(&format!("{text:?} in the line of state"), |screen| {
+    terminal.wait_for(&format!("{text:?} in the status line"), |screen| {
         let status = status_line(screen);
         status.contains(text).then_some(status)
     })
@@ -100,7 +100,7 @@ pub fn collapse_whitespace(text: &str) -> String {
 #[track_caller]
 pub fn wait_for_subscribers(hub: &Hub, channel: &str, count: usize) {
     let mut client = hub.client(Encoding::Json);
-    wait::until(&format!("{count} in {channel}"), || {
+    wait::until(&format!("{count} subscribers in {channel}"), || {
         let clients = client.call(&format!("who {channel}")).json()["clients"].clone();
         (clients.as_array().map(Vec::len) == Some(count)).then_some(())
     });

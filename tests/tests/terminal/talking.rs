@@ -24,7 +24,7 @@ fn users_and_script_chat_in_channel() {
     build.call("publish ops build 512 failed").ok();
     for terminal in [&bob, &ann] {
         terminal.wait_for_text("build │ build 512 failed");
-        for name in ["│ 3 people", "│ ann", "│ bob", "│ build"] {
+        for name in ["│ 3 members", "│ ann", "│ bob", "│ build"] {
             terminal
                 .wait_for(name, |screen| screen.rows(83, 17).any(|row| row.trim_end() == name).then_some(()));
         }
@@ -37,7 +37,7 @@ fn users_and_script_chat_in_channel() {
     wait_for_conversation(&bob, "(hub)");
     bob.wait_until_absent("2 ops");
     bob.type_line("nobody hears this");
-    bob.wait_for_text("! │ not-subscribed: there is nobody to talk to");
+    bob.wait_for_text("! │ not-subscribed: no recipient");
     bob.wait_for_input("› nobody hears this");
 }
 
@@ -49,7 +49,7 @@ fn direct_messages_open_conversations() {
     build.call("msg bob disk is full").ok();
     wait_for_sidebar_entry(&bob, 3, "@build 1!");
     ann.type_line("/msg bob psst");
-    ann.wait_for_text("said to bob");
+    ann.wait_for_text("sent to bob");
     wait_for_sidebar_entry(&bob, 4, "@ann 1!");
     wait_for_sidebar_entry(&ann, 3, "@bob");
     ann.type_line("/query bob");
@@ -67,14 +67,14 @@ fn direct_messages_open_conversations() {
     bob.type_line("yes");
     ann.wait_for_text("bob │ yes");
     bob.press("alt-a");
-    wait_for_status(&bob, "nothing is unread");
+    wait_for_status(&bob, "no unread messages");
     bob.type_line("/msg build I know");
     assert_eq!(build.line(), "<bob> I know");
     bob.type_line("/query nobody-there hello?");
     wait_for_conversation(&bob, "nobody-there");
     bob.wait_for_text("! │ no-such-client");
     bob.type_line("/part");
-    bob.wait_for("it to leave the list", |screen| {
+    bob.wait_for("the conversation to leave the sidebar", |screen| {
         (!screen.rows(0, 17).any(|row| row.contains("nobody-there"))).then_some(())
     });
 }
@@ -88,7 +88,7 @@ fn name_and_topic_changes_reach_other_users() {
     wait_for_status(&bob, " robert@alpha · ");
     bob.type_line("it is still me");
     ann.wait_for_text("robert │ it is still me");
-    ann.wait_for("the new name among the people", |screen| {
+    ann.wait_for("the new name in the member list", |screen| {
         screen.rows(83, 17).any(|row| row.trim_end() == "│ robert").then_some(())
     });
     ann.type_line("/topic ops deploys on Friday");
@@ -118,7 +118,7 @@ fn direct_message_reaches_every_terminal_of_user() {
     bob.press("alt-2");
     bob.type_line("anybody else?");
     // Both of Ann's terminals count as one member and show her messages.
-    bob.wait_for_text("2 people");
+    bob.wait_for_text("2 members");
     anns[0].press("alt-2");
     anns[0].type_line("only me");
     anns[1].press("alt-2");
@@ -154,8 +154,9 @@ fn command_replies_appear_in_current_conversation() {
         ("/ping", "pong"),
         ("/topic dev", "dev"),
         ("/whois nobody", "! │ no-such-client"),
-        ("/jion dev", "did you mean /join?"),
-        ("/serach x", "did you mean"),
+        // The line wraps after "did".
+        ("/jion dev", "you mean /join?"),
+        ("/serach x", "you mean"),
     ] {
         bob.type_line("/clear");
         bob.wait_for("an empty conversation", |screen| {
@@ -166,12 +167,12 @@ fn command_replies_appear_in_current_conversation() {
         bob.wait_for_input("›");
     }
     bob.type_line("/help");
-    bob.wait_for_text("keys: show the keys");
+    bob.wait_for_text("keys: show the key bindings");
     bob.type_line("/help join");
     bob.wait_for_text("subscribe");
     bob.type_line("/call upper some words");
     let request = upper.event();
-    let id = request.get("request_id").as_str().expect("a request has a number").to_owned();
+    let id = request.get("request_id").as_str().expect("a request has an ID").to_owned();
     upper.call(&format!("respond {id} SOME WORDS")).ok();
     bob.wait_for_text("SOME WORDS");
 }
@@ -186,8 +187,8 @@ fn user_responds_to_service_request() {
     eve.send("request approve deploy 512?");
     wait_for_sidebar_entry(&bob, 1, "(hub) 1!");
     bob.press("alt-1");
-    bob.wait_for_text("eve asks approve: deploy 512?");
-    let screen = bob.wait_for_text("answer with /respond ");
+    bob.wait_for_text("request from eve to approve: deploy 512?");
+    let screen = bob.wait_for_text("reply with /respond ");
     let request_id = screen.split("/respond ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
     bob.type_line(&format!("/respond {request_id} go on"));
     assert!(eve.reply("request approve").json().to_string().contains("go on"));
@@ -206,5 +207,5 @@ fn quit_restores_terminal_and_disconnects() {
         bob.wait_until_absent("ops");
     }
     let mut eve = text_client(&hub, "eve");
-    wait::until("nobody to be there", || (eve.call("clients").rows().len() == 1).then_some(()));
+    wait::until("the terminals to disconnect", || (eve.call("clients").rows().len() == 1).then_some(()));
 }

@@ -62,11 +62,11 @@ fn changed_certificate_is_used_for_new_connections() {
     assert!(exchange(hub.addr(), trusting("one.pem"), b"close\n").ends_with(b"ok bye\n"));
 
     fs::write(&key, "not a key").unwrap();
-    hub.wait_for_log("the old TLS certificate stays in use");
+    hub.wait_for_log("cannot reload the TLS certificate; keeping the previous one");
     assert!(exchange(hub.addr(), trusting("one.pem"), b"close\n").ends_with(b"ok bye\n"));
 
     two.issue("server", &["localhost"]);
-    hub.wait_for_log("new connections get the changed TLS certificate");
+    hub.wait_for_log("reloaded the TLS certificate");
     assert!(exchange(hub.addr(), trusting("two.pem"), b"close\n").ends_with(b"ok bye\n"));
     old.call("ping").ok();
 }
@@ -78,8 +78,8 @@ fn mismatched_key_fails_startup_but_expired_certificate_does_not() {
     let (certificate, _) = authority.issue("server", &["localhost"]);
     let (_, key) = authority.issue("other", &["localhost"]);
     let result = hub::builder().args(certificate_args(&certificate, &key)).try_start();
-    let error = result.err().expect("the key is of another certificate");
-    assert!(error.contains("other-key.pem does not belong to the certificate in"), "{error}");
+    let error = result.err().expect("startup should fail with a mismatched key");
+    assert!(error.contains("other-key.pem does not match the certificate in"), "{error}");
 
     let expire = |params: &mut rcgen::CertificateParams| params.not_after = rcgen::date_time_ymd(2020, 1, 1);
     let (certificate, key) = authority.issue_with("late", &["localhost"], expire);
@@ -97,7 +97,7 @@ fn client_certificate_is_optional_but_verified() {
     let (certificate, key) = trusted_ca.issue("ann", &[]);
     let trusted_session = session(&server_certificate, Some((&certificate, &key)));
     assert!(exchange(hub.addr(), trusted_session, b"close\n").ends_with(b"ok bye\n"));
-    assert!(exchange_text(&hub, "close\n").ends_with("ok bye\n"), "it is not required");
+    assert!(exchange_text(&hub, "close\n").ends_with("ok bye\n"), "a client certificate is optional");
 
     // A certificate from an unknown CA is rejected.
     let options = |(certificate, key)| {
@@ -109,7 +109,7 @@ fn client_certificate_is_optional_but_verified() {
     block_on(options((certificate, key)).connect()).unwrap();
     let rejected = block_on(options(unknown_ca.issue("eve", &[])).connect());
     assert!(matches!(rejected, Err(Error::Connect { .. })), "{rejected:?}");
-    wait::until("the refused one to be gone", || (hub.stat("clients") <= 2).then_some(()));
+    wait::until("the rejected client to be closed", || (hub.stat("clients") <= 2).then_some(()));
 }
 
 #[test]
@@ -133,5 +133,5 @@ fn client_certificate_expires_with_account_and_cannot_set_password() {
     operator.call("account delete ann").ok();
     operator.call("account add ann can=write=ops").ok();
     let after = replies();
-    assert!(after.contains("you may not publish"), "{after}");
+    assert!(after.contains("permission denied: publishing"), "{after}");
 }

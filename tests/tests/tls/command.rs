@@ -26,17 +26,17 @@ fn terminal_prompts_for_fingerprint_until_accepted() {
     let start =
         || Terminal::builder().server(format!("tls://{}", hub.addr())).home(home.path()).args(PING).start();
     let terminal = start();
-    terminal.wait_for_text("Is the fingerprint right? (yes/no)");
+    terminal.wait_for_text("Trust this certificate? (yes/no)");
     terminal.wait_for_text(&fingerprint(&hub));
     terminal.type_line("no");
-    terminal.wait_for_text("is not accepted");
+    terminal.wait_for_text("was not accepted");
     let terminal = start();
-    terminal.wait_for_text("Is the fingerprint right? (yes/no)");
+    terminal.wait_for_text("Trust this certificate? (yes/no)");
     terminal.type_line("yes");
     terminal.wait_for_text("pong from");
     let terminal = start();
     terminal.wait_for_text("pong from");
-    terminal.wait_until_absent("Is the fingerprint right?");
+    terminal.wait_until_absent("Trust this certificate?");
 }
 
 #[test]
@@ -79,8 +79,8 @@ fn certificate_from_system_ca_needs_no_prompt() {
     };
     ping("authority.pem", "localhost").ok();
     assert!(
-        ping("authority.pem", "127.0.0.1").failed(3).contains("nobody vouches"),
-        "it is for another name"
+        ping("authority.pem", "127.0.0.1").failed(3).contains("not signed by a trusted CA"),
+        "the certificate is for a different host name"
     );
 }
 
@@ -89,7 +89,7 @@ fn plaintext_server_is_diagnosed() {
     let home = tempfile::tempdir().unwrap();
     let hub = Hub::start();
     let output = hubbub(home.path(), hub.addr(), PING);
-    assert!(output.failed(3).contains("does not answer with TLS"), "{output:?}");
+    assert!(output.failed(3).contains("did not respond with TLS"), "{output:?}");
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn two_hundred_clients_receive_all_messages_in_order() {
             for expected in 1..=MESSAGES {
                 match subscription.next().await {
                     Some(Delivery::Message(message)) => assert_eq!(message.seq, expected),
-                    other => panic!("{other:?} came in place of message {expected}"),
+                    other => panic!("expected message {expected}, got {other:?}"),
                 }
             }
         }));
@@ -70,7 +70,7 @@ fn stalled_reader_is_disconnected() {
     let hub = self_signed_hub(["--stall-timeout", "1s"]);
     let _stalled = subscriber(&hub);
     flood(&hub, 120);
-    wait::until("the slow consumer to be cut", || (hub.stat("slow_consumers") == 1).then_some(()));
+    wait::until("the slow consumer to be disconnected", || (hub.stat("slow_consumers") == 1).then_some(()));
 }
 
 #[test]
@@ -128,11 +128,11 @@ fn unfinished_handshakes_are_cheap() {
             socket
         })
         .collect();
-    wait::until("all to be there", || (hub.stat("clients") >= CONNECTIONS as u64).then_some(()));
+    wait::until("all connections to be accepted", || (hub.stat("clients") >= CONNECTIONS as u64).then_some(()));
     let per_connection = hub.process().rss().saturating_sub(before) / CONNECTIONS as u64;
-    assert!(per_connection < 64 << 10, "each holds {per_connection} bytes");
+    assert!(per_connection < 64 << 10, "each connection uses {per_connection} bytes");
     drop(sockets);
-    wait::until("all to be closed", || (hub.stat("clients") <= 4).then_some(()));
+    wait::until("all connections to close", || (hub.stat("clients") <= 4).then_some(()));
     canary.assert_healthy();
 }
 
@@ -160,5 +160,5 @@ fn malformed_handshakes_are_rejected() {
     socket.shutdown_write();
     socket.read_to_end();
     canary.assert_healthy();
-    wait::until("all to be gone", || (hub.stat("clients") <= 2).then_some(()));
+    wait::until("all connections to close", || (hub.stat("clients") <= 2).then_some(()));
 }

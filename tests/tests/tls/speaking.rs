@@ -62,7 +62,7 @@ fn tls_is_disabled_without_certificate() {
     let hub = Hub::start();
     let mut socket = hub.socket();
     socket.send(b"\x16\x03\x01\n");
-    assert!(socket.expect_line().starts_with("error "), "it is a line of text");
+    assert!(socket.expect_line().starts_with("error "), "the bytes should be parsed as a text command");
 }
 
 #[test]

@@ -54,7 +54,7 @@ pub enum AccountCommand {
 Examples:
   hubbub account list
 
-Only admins see other accounts than their own. hubbub access also shows the rules.")]
+Only admins can see other accounts. Use hubbub access to see the access rules as well.")]
     List,
     /// Add an account
     #[command(after_help = "\
@@ -63,7 +63,7 @@ Examples:
   hubbub account add bob --can 'read-write=>'
   hubbub account add deploy --no-password --can 'publish=builds.>'
 
-This asks for a password twice. If standard input is no terminal, its first line is the password.")]
+Prompts for a password. If standard input is not a terminal, the password is read from its first line.")]
     Add(AddArgs),
     /// Change an account's role, password or permissions
     #[command(after_help = "\
@@ -77,7 +77,7 @@ Examples:
 Examples:
   hubbub account delete bob
 
-Bob's connections are closed at once.")]
+The account's connections are closed immediately.")]
     Delete(DeleteArgs),
     /// Change your own password
     #[command(after_help = "\
@@ -151,12 +151,12 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
     let existing: AccessReply = client.command("access", ()).await?;
     if !args.admin && existing.accounts.is_empty() {
         let name = escape_text(&args.account);
-        let message = format!("the first account must be an admin's: hubbub account add {name} --admin");
+        let message = format!("the first account must be an admin: hubbub account add {name} --admin");
         return Err(Failure::usage(message));
     }
     if existing.accounts.iter().any(|account| account.name.eq_ignore_ascii_case(&args.account)) {
         let name = escape_text(&args.account);
-        return Err(Failure::usage(format!("there is an account {name} already; see hubbub account change")));
+        return Err(Failure::usage(format!("account {name} already exists; see hubbub account change")));
     }
     let qualifier = format!("for {}", escape_text(&args.account));
     let password = if args.no_password { None } else { Some(secret::read_new_password(&qualifier)?) };
@@ -171,7 +171,7 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
     globals.run_command_on(client, "account", params, |_: &Value, out| out.text(&message)).await?;
     if !args.admin && args.can.is_empty() {
         print_notice(&format!(
-            "{0} may do only what everyone may; for more: hubbub allow {0} '>' read-write",
+            "{0} has only the permissions granted to everyone; to grant more: hubbub allow {0} '>' read-write",
             args.account
         ));
     }
@@ -180,7 +180,7 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
 
 async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
     if !(args.admin || args.user || args.password) && args.can.is_empty() {
-        return Err(Failure::usage("say what to change: --admin, --user, --password or --can"));
+        return Err(Failure::usage("nothing to change: pass --admin, --user, --password or --can"));
     }
     let qualifier = format!("for {}", escape_text(&args.account));
     let password = if args.password { Some(secret::read_new_password(&qualifier)?) } else { None };
@@ -202,9 +202,9 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
         (Some(name), _) => name.clone(),
         (None, Some(saved)) => saved.account.clone(),
         (None, None) if std::io::stdin().is_terminal() => secret::read_text("Name")?,
-        (None, None) => return Err(Failure::usage("you are not logged in; give your account with --name")),
+        (None, None) => return Err(Failure::usage("not logged in; specify your account with --name")),
     };
-    let old = secret::read_secret(&format!("Old password of {}", escape_text(&name)))?;
+    let old = secret::read_secret(&format!("Current password for {}", escape_text(&name)))?;
     let client = globals.connect_with(OnDisconnect::Exit, |options| options.login(&name, old)).await?;
     let new = secret::read_new_password("")?;
     let reply: Box<RawValue> = client.command("password", json!({ "password": new })).await?;
@@ -220,7 +220,7 @@ async fn change_password(globals: &Globals) -> Result<(), Failure> {
     if globals.json {
         out.json(&reply)?;
     } else {
-        out.text("changed your password; your other logins have ended, with their tokens and schedules\n")?;
+        out.text("password changed; your other logins were revoked, along with their tokens and schedules\n")?;
     }
     out.flush()
 }
@@ -234,7 +234,7 @@ Examples:
   hubbub token list
   hubbub token list deploy
 
-Only admins see the tokens of other accounts.")]
+Only admins can see the tokens of other accounts.")]
     List {
         /// List only the tokens of this account
         account: Option<String>,
@@ -246,14 +246,14 @@ Examples:
   hubbub token create ann --can 'publish=builds.>'
   HUBBUB_TOKEN=$(hubbub token create deploy) ./deploy.sh
 
-The hub cannot show a token again.")]
+The token is shown only once.")]
     Create(CreateTokenArgs),
     /// Delete a token and disconnect the clients that use it
     #[command(after_help = "\
 Examples:
   hubbub token delete 3f9c01d2ab45
 
-hubbub token list shows the ids.")]
+Use hubbub token list to find the ID.")]
     Delete(DeleteTokenArgs),
 }
 
@@ -302,7 +302,7 @@ pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failu
             out.text(&format!("{}\n", escape_text(&reply.token)))?;
             out.flush()?;
             print_notice(&format!(
-                "keep it now, it is not shown again; programs use it as HUBBUB_TOKEN, and hubbub token delete {} ends it",
+                "save this token now, as it will not be shown again; pass it to programs in HUBBUB_TOKEN, and revoke it with hubbub token delete {}",
                 reply.id
             ));
             Ok(())
@@ -349,7 +349,7 @@ Examples:
   hubbub deny everyone 'team.private.>'
   hubbub deny bob service:deploy
 
-Subscriptions that are no longer allowed end at once.")]
+Subscriptions that are no longer allowed are canceled immediately.")]
 pub struct DenyArgs {
     /// Account name, or everyone
     who: String,
@@ -370,7 +370,7 @@ Examples:
   hubbub kick bob
   hubbub kick bob please update your script
 
-They can connect again. To keep somebody out, use hubbub ban.")]
+The client can reconnect. Use hubbub ban to prevent that.")]
 pub struct KickArgs {
     /// Client name
     #[arg(value_name = "NAME")]
@@ -424,6 +424,6 @@ pub struct UnbanArgs {
 
 /// Runs `hubbub unban`.
 pub async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Failure> {
-    let message = format!("{} may come back", args.target);
+    let message = format!("unbanned {}", args.target);
     globals.run_admin_command("unban", command_params([("whom", Some(args.target))]), &message).await
 }

@@ -63,7 +63,7 @@ impl Progress {
         }
         let rate = messages as f64 / elapsed.as_secs_f64();
         let bar = fraction.map(|fraction| bar(fraction) + "  ").unwrap_or_default();
-        self.status.draw(&[format!("{bar}{messages} messages, {rate:.0} a second")]);
+        self.status.draw(&[format!("{bar}{messages} messages, {rate:.0}/s")]);
         self.last_drawn = Some(now);
     }
 

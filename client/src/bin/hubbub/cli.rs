@@ -202,27 +202,27 @@ pub enum Property {
 /// The headings in `--help`, as (first command, heading). Each group extends to the start of the
 /// next.
 const GROUPS: [(&str, &str); 5] = [
-    ("pub", "Talk"),
-    ("clients", "Look"),
-    ("request", "Automate"),
-    ("login", "Decide who may do what"),
-    ("ping", "Operate"),
+    ("pub", "Messaging"),
+    ("clients", "Inspection"),
+    ("request", "Services"),
+    ("login", "Access control"),
+    ("ping", "Operations"),
 ];
 
 /// Commands that share a row so that `--help` fits on one screen. They must be adjacent in
 /// [`Command`].
 const COMBINED_ROWS: [(&str, &str); 11] = [
-    ("create, delete", "Create a channel that stays, or delete one"),
-    ("clients, who", "List the clients, or the subscribers of a channel"),
-    ("services, groups", "List services, or groups whose members acknowledge messages"),
-    ("servers, stats", "List the servers of the cluster, or show one's counters"),
-    ("login, logout", "Log in to a hub for all later commands, or forget that"),
-    ("allow, deny", "Say what somebody may do, or may not"),
-    ("account, token", "Manage accounts, and tokens for programs"),
-    ("kick, ban, unban", "Close somebody's connections, or keep somebody out"),
-    ("ping, bench", "Measure round trips to the server, or its throughput"),
-    ("import, mqtt", "Import exported messages, or manage MQTT's stored state"),
-    ("completions, man", "Print a completion script for a shell, or the manual page"),
+    ("create, delete", "Create or delete a channel"),
+    ("clients, who", "List clients, or the subscribers of a channel"),
+    ("services, groups", "List services or consumer groups"),
+    ("servers, stats", "List the servers in the cluster, or show statistics"),
+    ("login, logout", "Log in to or out of a hub"),
+    ("allow, deny", "Grant or deny access"),
+    ("account, token", "Manage accounts and access tokens"),
+    ("kick, ban, unban", "Disconnect, ban or unban a client"),
+    ("ping, bench", "Measure round-trip time or throughput"),
+    ("import, mqtt", "Import exported messages, or manage stored MQTT state"),
+    ("completions, man", "Generate shell completions or manual pages"),
 ];
 
 /// Builds the help template by hand, because clap cannot group subcommands under headings.
@@ -265,10 +265,10 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         return terminal::run(globals, cli.terminal).await;
     };
     if !cli.terminal.join.is_empty() {
-        return Err(Failure::usage("--join is for the terminal, without a command"));
+        return Err(Failure::usage("--join cannot be used with a subcommand"));
     }
     if cli.terminal.plain {
-        return Err(Failure::usage("--plain is for the terminal, without a command"));
+        return Err(Failure::usage("--plain cannot be used with a subcommand"));
     }
     match command {
         Command::Pub(args) => publish::run(globals, *args).await,
@@ -364,9 +364,9 @@ fn missing_subcommand_message(error: &clap::Error) -> String {
 
 /// Replacements for the standard library's number parsing errors.
 const NUMBER_ERRORS: [(&str, &str); 3] = [
-    ("invalid digit found in string", "try a whole number, such as 10"),
-    ("cannot parse integer from empty string", "try a whole number, such as 10"),
-    ("invalid float literal", "try a number, such as 10 or 12.5"),
+    ("invalid digit found in string", "must be an integer, such as 10"),
+    ("cannot parse integer from empty string", "must be an integer, such as 10"),
+    ("invalid float literal", "must be a number, such as 10 or 12.5"),
 ];
 
 /// Condenses a clap error to one line, replacing the usage section with a reference to `--help`.
@@ -376,8 +376,10 @@ fn one_line_message(error: &str) -> String {
     let message = message.strip_prefix("error: ").unwrap_or(message);
     let collapse_whitespace = |part: &str| part.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
     let mut parts: Vec<String> = message.split("\n\n").map(collapse_whitespace).collect();
-    for (rust, words) in NUMBER_ERRORS {
-        parts.iter_mut().for_each(|part| *part = part.replace(rust, words));
+    for part in &mut parts {
+        for (original, replacement) in NUMBER_ERRORS {
+            *part = part.replace(original, replacement);
+        }
     }
     format!("{} (see --help)", parts.join("; "))
 }
@@ -426,7 +428,7 @@ mod tests {
         let (commands, _) = commands.split_once("\n\n").expect(&help);
         let headings: Vec<&str> = commands.lines().filter(|line| !line.starts_with(' ')).collect();
         assert_eq!(headings, GROUPS.map(|(_, group)| format!("{group}:")), "{help}");
-        assert!(commands.starts_with("Talk:") && commands.contains("\n  legacy "), "{help}");
+        assert!(commands.starts_with("Messaging:") && commands.contains("\n  legacy "), "{help}");
     }
 
     #[test]
@@ -463,7 +465,7 @@ mod tests {
     #[test]
     fn usage_errors_are_one_line() {
         let usage_error = |args: &[&str]| {
-            let error = parse_from(args).expect_err("wrong usage");
+            let error = parse_from(args).expect_err("invalid usage");
             match error.kind() {
                 ErrorKind::MissingSubcommand => missing_subcommand_message(&error),
                 _ => one_line_message(&error.to_string()),
@@ -480,9 +482,9 @@ mod tests {
             assert!(usage_error(&args).starts_with("missing command, one of: "), "{args:?}");
         }
         let cases = [
-            (&["hubbub", "ping", "-c", "0"][..], "try a whole number from 1 on, such as 4"),
-            (&["hubbub", "persistent", "ping", "-c", "0"], "try a whole number from 1 on, such as 4"),
-            (&["hubbub", "blob", "busy", "--clients", "x"], "try a whole number, such as 10"),
+            (&["hubbub", "ping", "-c", "0"][..], "must be a positive integer, such as 4"),
+            (&["hubbub", "persistent", "ping", "-c", "0"], "must be a positive integer, such as 4"),
+            (&["hubbub", "blob", "busy", "--clients", "x"], "must be an integer, such as 10"),
             (&["hubbub", "fleet", "client", "--chunk-size", "10MB"], "try a number of MB, such as 10"),
             (&["hubbub", "fleet", "client", "--runtime", "inf"], "try 500ms, 5s or 2m"),
             (&["hubbub", "fleet", "client", "--runtime", "abc"], "try 500ms, 5s or 2m"),
@@ -515,11 +517,11 @@ mod tests {
             for long in options.chain(["timeout"]) {
                 let option = [format!("--{long}"), "1e19".to_owned()];
                 let args = path.split(' ').map(str::to_owned).chain(option);
-                let error = Cli::try_parse_from(args).expect_err("so long a time");
+                let error = Cli::try_parse_from(args).expect_err("duration is out of range");
                 assert!(error.to_string().contains("at most ten years"), "{path} --{long}: {error}");
                 checked += 1;
             }
         }
-        assert!(checked > 40, "only {checked} were tried");
+        assert!(checked > 40, "only {checked} options were checked");
     }
 }

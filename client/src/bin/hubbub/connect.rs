@@ -25,7 +25,7 @@ const DEFAULT_PORT: u16 = 7411;
 
 /// Options shared by all subcommands.
 #[derive(Debug, Clone, Args)]
-#[command(next_help_heading = "Options of every command")]
+#[command(next_help_heading = "Global options")]
 pub struct Globals {
     /// Hub address, or a comma-separated list of addresses
     ///
@@ -172,17 +172,17 @@ impl Globals {
             format!(" {}", self.server)
         };
         let hint = match &self.token {
-            Some(_) if message.contains("that token") => "it came from --token or HUBBUB_TOKEN".to_owned(),
+            Some(_) if message.contains("that token") => "the token was set by --token or HUBBUB_TOKEN".to_owned(),
             None if message.contains("that token") => {
-                format!("your saved login has ended: hubbub login{server} makes a new one, hubbub logout{server} forgets it")
+                format!("your saved login is no longer valid; run hubbub login{server} to renew it or hubbub logout{server} to remove it")
             }
-            None if message.contains("is for admins")
+            None if message.contains("requires admin privileges")
                 && self.login_token().is_ok_and(|saved| saved.is_some()) =>
             {
-                format!("your saved login is not an admin's; if you run the server, add --data-dir with its data folder, or run hubbub logout{server}")
+                format!("you are not logged in as an admin; if you run the server, pass its --data-dir or run hubbub logout{server}")
             }
-            _ if message.contains("log in") => format!("to log in: hubbub login{server}"),
-            _ if message.starts_with("you may not") => "hubbub access shows what you may do".to_owned(),
+            _ if message.contains("log in") => format!("to log in, run: hubbub login{server}"),
+            _ if message.starts_with("permission denied") => "run hubbub access to see your permissions".to_owned(),
             _ => return failure,
         };
         failure.message += &format!("\n{}", escape_text(&hint));
@@ -202,7 +202,7 @@ impl Globals {
                 ready.map(|info| format!("{} at {}", escape_text(&info.name), info.client_addr)).collect();
             failure.message += &match servers.as_slice() {
                 [] => "; start a server with hubbubd".to_owned(),
-                servers => format!("; running here: {} (choose one with --server)", servers.join(", ")),
+                servers => format!("; local servers: {} (select one with --server)", servers.join(", ")),
             };
         }
         failure
@@ -281,8 +281,7 @@ impl Globals {
             let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
         } else if self.token.is_none() && client.account().is_none() {
             let message = format!(
-                "this is for admins, and you do not run the server at {} on this machine; log in with hubbub login, or \
-                 give a token with --token; if you do run it, name one of its folders with --data-dir or --run-dir",
+                "this command requires admin privileges, and you do not run the server at {} on this machine; log in with hubbub login or pass --token; if you do run it, pass its --data-dir or --run-dir",
                 client.addr()
             );
             return Err(Failure::usage(message));
@@ -357,10 +356,9 @@ pub fn with_default_port(addr: &str, default: u16) -> String {
 fn read_token(path: &Path) -> Result<String, Failure> {
     match std::fs::read_to_string(path) {
         Ok(token) if !token.trim().is_empty() => Ok(token.trim().to_owned()),
-        Ok(_) => Err(Failure::usage(format!("the operator token {} is empty", path.display()))),
+        Ok(_) => Err(Failure::usage(format!("operator token file {} is empty", path.display()))),
         Err(e) => Err(Failure::usage(format!(
-            "this needs the operator token, and {} cannot be read ({e}); name the server's data folder \
-             with --data-dir or HUBBUB_DATA_DIR, or log in as an admin with hubbub login",
+            "cannot read the operator token from {}: {e}; pass the server's data directory with --data-dir or HUBBUB_DATA_DIR, or log in as an admin with hubbub login",
             path.display()
         ))),
     }

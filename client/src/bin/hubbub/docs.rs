@@ -50,7 +50,7 @@ pub fn man(mut command: Command, args: ManArgs) -> Result<(), Failure> {
     }
     for name in &args.subcommand {
         let found = command.find_subcommand(name).cloned();
-        command = found.ok_or_else(|| Failure::usage(format!("there is no command {name}")))?;
+        command = found.ok_or_else(|| Failure::usage(format!("unknown command: {name}")))?;
     }
     print(&render_page(command)?)
 }

@@ -16,8 +16,8 @@ Examples:
   hubbub drain --deadline 30s
   hubbub drain --data-dir /var/lib/hubbub
 
-This is for admins: log in as one. On the server's machine, whoever runs the server needs no login, because hubbub \
-reads the operator token from the server's data folder.")]
+Requires admin privileges. The user who runs the server needs no login on that machine, because hubbub reads the \
+operator token from the server's data directory.")]
 pub struct DrainArgs {
     /// Disconnect any remaining clients after this time
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]

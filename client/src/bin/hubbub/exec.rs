@@ -61,7 +61,7 @@ impl std::fmt::Display for ExecError {
         match self {
             ExecError::Io(e) => write!(f, "cannot run the command: {e}"),
             ExecError::Timeout(timeout) => {
-                write!(f, "the command ran longer than {} and was killed", humantime::format_duration(*timeout))
+                write!(f, "the command timed out after {} and was killed", humantime::format_duration(*timeout))
             }
             ExecError::OutputTooLarge(bytes) => write!(f, "the command wrote more than {bytes} bytes and was killed"),
         }

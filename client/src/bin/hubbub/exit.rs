@@ -24,12 +24,12 @@ pub enum Exit {
 /// The exit code section of `--help`.
 pub const HELP: &str = "\
 Exit codes:
-  0  done
-  1  refused by the server or a service, an unexpected response, or a
-     benchmark that lost messages
-  2  wrong usage or input, or a local file that cannot be used
-  3  no connection
-  4  time limit";
+  0  success
+  1  error from the server or a service, unexpected response, or
+     messages lost in a benchmark
+  2  invalid usage or input, or unusable local file
+  3  connection failed or lost
+  4  timeout";
 
 /// An early termination of a command, with its exit code and error message.
 #[derive(Debug)]
@@ -56,7 +56,7 @@ impl Failure {
     /// Creates a failure for a subscription or service that ended with `error`, or because the
     /// connection closed.
     pub fn stream_ended(error: Option<ProtocolError>) -> Self {
-        error.map_or_else(|| Failure::new(Exit::NoConnection, "the connection ended"), Failure::from)
+        error.map_or_else(|| Failure::new(Exit::NoConnection, "connection closed"), Failure::from)
     }
 
     /// Creates a failure that exits without printing anything.

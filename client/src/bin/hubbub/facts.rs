@@ -51,7 +51,7 @@ fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
         details.insert(1, ("account", account.clone()));
     }
     let optional = [
-        ("connections", info.connections.map(|n| format!("{n}, this is the latest"))),
+        ("connections", info.connections.map(|n| format!("{n} (showing the latest)"))),
         ("client", info.client.clone()),
         ("closed_at", info.closed_at.clone()),
         ("reason", info.reason.clone()),
@@ -94,7 +94,7 @@ pub async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
 Examples:
   hubbub create ops
   hubbub create ops 'Builds and deployments'
-  hubbub create alerts keep=30d     (each message is on disk first)")]
+  hubbub create alerts keep=30d     (durable, with 30 days of retention)")]
 pub struct CreateArgs {
     /// Channel name
     channel: String,
@@ -121,7 +121,7 @@ pub async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> 
 Example:
   hubbub delete ops
 
-This is for admins, and for the account that created the channel.")]
+Only the channel's owner or an admin can delete it.")]
 pub struct DeleteArgs {
     /// Channel name
     channel: String,
@@ -202,7 +202,8 @@ Examples:
   hubbub welcome --scope server
   hubbub welcome --scope server 'Maintenance on Friday at 9'
 
-Only admins can set the server's welcome. Your own lasts as long as the connection: to keep one, run hubbub --name bob and type /set welcome TEXT.")]
+Only admins can set the server's welcome message. Your own lasts only as long as the connection; to keep one, run \
+hubbub --name bob and type /set welcome TEXT.")]
 pub struct WelcomeArgs {
     /// New welcome message
     #[arg(allow_hyphen_values = true, value_parser = free_text())]
@@ -222,7 +223,7 @@ pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure
     }
     if args.scope == Scope::Me {
         print_notice(
-            "this is your own welcome, which ends with this connection; use --scope server for the server's",
+            "this welcome message applies only to this connection; use --scope server for the server's",
         );
     }
     globals
@@ -239,7 +240,7 @@ pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure
 Examples:
   hubbub get name
 
-A name lasts as long as the connection: to use one for a command, run hubbub --name bob COMMAND.")]
+A name lasts only as long as the connection. To use one for another command, run hubbub --name bob COMMAND.")]
 pub struct NameArgs {
     /// New name
     new_name: Option<String>,
@@ -248,7 +249,7 @@ pub struct NameArgs {
 /// Runs `hubbub get name` and `hubbub set name`.
 pub async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failure> {
     if args.new_name.is_some() {
-        print_notice("a name ends with its connection; use --name for other commands");
+        print_notice("the name applies only to this connection; use --name with other commands");
     }
     let params = with_text(json!({}), "name", args.new_name.as_slice());
     let client = globals.connect(OnDisconnect::Exit).await?;

@@ -41,7 +41,7 @@ fn save(addr: &str, fingerprint: Fingerprint) {
     let written = path.parent().map_or(Ok(()), create_private_dir);
     if let Err(error) = written.and_then(|()| replace_synced(&path, lines.join("\n").as_bytes())) {
         crate::output::print_notice(&format!(
-            "the fingerprint is not remembered: cannot write {}: {error}",
+            "cannot save the fingerprint to {}: {error}",
             path.display()
         ));
     }
@@ -71,32 +71,27 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
     let command = format!("hubbub --server {scheme}://{addr} --fingerprint {fingerprint} ping --count 1");
     if let Some(previous) = find(&addr) {
         let message = format!(
-            "THE CERTIFICATE OF {addr} HAS CHANGED, and somebody may be listening in.\n\
-             Its fingerprint was {previous}\n\
-             and is now          {fingerprint}\n\
-             If that server was given a new certificate, accept it with\n  {command}"
+            "THE CERTIFICATE OF {addr} HAS CHANGED. The connection may have been intercepted.\nPrevious fingerprint: {previous}\nCurrent fingerprint:  {fingerprint}\nIf the certificate was replaced on purpose, accept it with\n  {command}"
         );
         return Err(Failure::new(Exit::NoConnection, message));
     }
     // A proxy presents its own certificate, which `hubbubd status` cannot show.
     let verify_hint = if scheme == "https" {
-        "`hubbubd status` shows it on that server; behind a proxy, compare it with the proxy's certificate."
+        "To verify it, run `hubbubd status` on the server, or check the proxy's certificate if there is a proxy."
     } else {
-        "`hubbubd status` shows it on that server."
+        "To verify it, run `hubbubd status` on the server."
     };
     let ca_hint =
-        "If a private CA has issued the certificate, set SSL_CERT_FILE to the CA's PEM file instead.";
+        "If a private CA issued the certificate, set SSL_CERT_FILE to the CA's PEM file instead.";
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         let message = format!(
-            "nobody vouches for the certificate of {addr}; its fingerprint is {fingerprint}.\n\
-             {verify_hint} If it is right, accept it with\n  {command}\n{ca_hint}"
+            "the certificate of {addr} is not signed by a trusted CA; its fingerprint is {fingerprint}.\n{verify_hint} If it matches, accept it with\n  {command}\n{ca_hint}"
         );
         return Err(Failure::new(Exit::NoConnection, message));
     }
     let mut answer = String::new();
     eprint!(
-        "You connect to {addr} for the first time. The fingerprint of its certificate is\n  {fingerprint}\n\
-         {verify_hint}\n{ca_hint}\nIs the fingerprint right? (yes/no) "
+        "This is your first connection to {addr}. Its certificate fingerprint is\n  {fingerprint}\n{verify_hint}\n{ca_hint}\nTrust this certificate? (yes/no) "
     );
     let _ = io::stderr().flush();
     let read = io::stdin().read_line(&mut answer);
@@ -104,5 +99,5 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
         save(&addr, *fingerprint);
         return Ok(true);
     }
-    Err(Failure::new(Exit::NoConnection, format!("not connected: the certificate of {addr} is not accepted")))
+    Err(Failure::new(Exit::NoConnection, format!("not connected: the certificate of {addr} was not accepted")))
 }

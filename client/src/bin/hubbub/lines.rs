@@ -142,7 +142,7 @@ mod tests {
         let mut splitter = LineSplitter::default();
         let mut lines = Vec::new();
         for byte in "grüße\r\nzwei\n".as_bytes() {
-            lines.extend(splitter.push(&[*byte]).expect("good lines"));
+            lines.extend(splitter.push(&[*byte]).expect("valid lines"));
         }
         assert_eq!(lines, ["grüße", "zwei"]);
     }

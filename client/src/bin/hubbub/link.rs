@@ -21,8 +21,9 @@ pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The minimum time without traffic before a hub is considered dead rather than busy.
 const MIN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first and the longest pause between attempts. A guess: soon enough for people, and no load for the machine.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+/// The initial delay between connection attempts. It doubles up to [`MAX_BACKOFF`].
+const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The delay before a wait is reported without a terminal, so that quick restarts stay out of logs.
 const NOTICE_DELAY: Duration = Duration::from_secs(3);
@@ -47,7 +48,10 @@ impl RetryingConnection {
         let options = options.connect_timeout(timeout.min(MAX_ATTEMPT_TIMEOUT)).command_timeout(timeout);
         // Leave time to fail over to another server if this one hangs.
         let options = options.idle_timeout((timeout / 3).max(MIN_IDLE_TIMEOUT));
-        let (started, mut backoff, mut status) = (Instant::now(), PAUSES.0, StatusArea::new(true));
+
+        let started = Instant::now();
+        let mut backoff = INITIAL_BACKOFF;
+        let mut status = StatusArea::new(true);
         let mut is_reported = false;
         loop {
             let error = match options.clone().connect().await {
@@ -78,7 +82,7 @@ impl RetryingConnection {
             }
             status.draw(&[message]);
             async_io::Timer::after(backoff).await;
-            backoff = (backoff * 2).min(PAUSES.1);
+            backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
 
@@ -103,7 +107,7 @@ impl RetryingConnection {
         match (result, &self.disconnect_reason) {
             (Err(Error::Timeout { .. }), Some(reason)) => {
                 let message =
-                    format!("disconnected: {}; no hub was back within {:?}", escape_text(reason), self.timeout);
+                    format!("disconnected: {}; could not reconnect within {:?}", escape_text(reason), self.timeout);
                 Err(Failure::new(Exit::NoConnection, message))
             }
             (result, _) => Ok(result?),
@@ -118,7 +122,7 @@ impl RetryingConnection {
             }
             match self.events.next().await {
                 Some(event) => self.handle_event(event),
-                None => return Failure::new(Exit::NoConnection, "the connection ended"),
+                None => return Failure::new(Exit::NoConnection, "connection closed"),
             }
         }
     }

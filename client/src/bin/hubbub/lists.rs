@@ -86,7 +86,7 @@ fn parse_filters(filters: &[String]) -> Result<(Option<State>, Option<&str>), Fa
         },
         [state, pattern, ..] => match State::from_str(state, true) {
             Ok(state) => Ok((Some(state), Some(pattern))),
-            Err(_) => Err(Failure::usage(format!("{} is none of open, closed, all", escape_text(state)))),
+            Err(_) => Err(Failure::usage(format!("invalid state \"{}\": expected open, closed or all", escape_text(state)))),
         },
     }
 }
@@ -163,7 +163,7 @@ pub struct WhoArgs {
 pub async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure> {
     globals
         .run_command("who", json!({ "channel": args.channel }), |list: &ClientsReply, out| {
-            print_list(out, &show::clients(&list.clients, out.style), "nobody", list.truncated, &list.missing)
+            print_list(out, &show::clients(&list.clients, out.style), "no subscribers", list.truncated, &list.missing)
         })
         .await
 }
@@ -233,7 +233,7 @@ pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> 
         let client = globals.connect(OnDisconnect::Exit).await?;
         let _ = globals.login_as_operator(&client).await;
         let command = json!({ "action": action, "group": group, "channel": channel });
-        let group = format!("the group {} of {}", escape_text(group), escape_text(channel));
+        let group = format!("group {} on {}", escape_text(group), escape_text(channel));
         let confirmation = |reply: &serde_json::Value| match reply["retried"].as_u64() {
             Some(1) => format!("retried 1 dead letter of {group}\n"),
             Some(count) => format!("retried {count} dead letters of {group}\n"),
@@ -315,7 +315,7 @@ pub async fn history(globals: &Globals, args: HistoryArgs) -> Result<(), Failure
             out.bytes(&lines)?;
             warn_missing(&list.missing);
             if list.truncated {
-                print_notice("older messages were left out; --export writes all");
+                print_notice("older messages omitted; use --export to get all of them");
             }
             report_empty(empty, "no messages")
         })
@@ -340,7 +340,7 @@ pub fn print_list(
     out.text(table)?;
     warn_missing(missing);
     if truncated {
-        print_notice("more rows were left out; a pattern narrows the list");
+        print_notice("list truncated; use a pattern to narrow it");
     }
     report_empty(table.is_empty(), empty_notice)
 }

@@ -21,8 +21,8 @@ Examples:
   hubbub login tls://hub.example.org
   hubbub login --with-token < token
 
-This asks for your name and password, or reads them from standard input, one a line. What is saved is not the \
-password but a new token, in logins.json in the configuration folder. Scripts can set HUBBUB_TOKEN instead.")]
+Prompts for your name and password, or reads them from standard input, one per line. The password is not stored: a \
+new token is saved to logins.json in the configuration directory. Scripts can set HUBBUB_TOKEN instead.")]
 pub struct LoginArgs {
     /// Hub address, which becomes the default until you log out [default: the --server value]
     #[arg(value_name = "SERVER")]
@@ -46,13 +46,12 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
         // Connect first, so that the certificate is verified before the password prompt.
         let _ = globals.connect_with(OnDisconnect::Exit, Options::no_login).await?.close().await;
         let name = name.map_or_else(|| secret::read_text("Name"), Ok)?;
-        let password = secret::read_secret(&format!("Password of {}", escape_text(&name)))?;
+        let password = secret::read_secret(&format!("Password for {}", escape_text(&name)))?;
         globals.connect_with(OnDisconnect::Exit, |options| options.login(name, password)).await?
     };
     let Some(account) = client.account() else {
         let message =
-            "this is the operator token, which is new at each start of the server; make an account for \
-                       yourself with hubbub account add NAME --admin";
+            "cannot save the operator token, which changes whenever the server starts; create an account with hubbub account add NAME --admin";
         return Err(Failure::usage(message));
     };
     let from_password = !args.with_token;
@@ -81,9 +80,9 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
         logins::set_default_server(Some(&globals.server))?;
         print_notice(&match std::env::var("HUBBUB_SERVER") {
             Ok(other) if other != globals.server => {
-                format!("commands go to {other} as long as HUBBUB_SERVER is set")
+                format!("HUBBUB_SERVER is set, so commands still connect to {other}")
             }
-            _ => format!("commands go to {} from now on; --server names another hub", globals.server),
+            _ => format!("the default server is now {}; use --server to override it", globals.server),
         });
     }
     Ok(())
@@ -139,7 +138,7 @@ Examples:
   hubbub logout
   hubbub logout hub.example.org
 
-The hub deletes the token, too, and the tokens that you created with it for your own account.")]
+Also revokes the saved token, and any tokens for your own account that were created with it.")]
 pub struct LogoutArgs {
     /// Hub address [default: the --server value]
     #[arg(value_name = "SERVER")]
@@ -151,7 +150,7 @@ pub async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> 
     let globals = with_server(globals, args.hub);
     let addresses = globals.addresses(None).join(",");
     let Some(login) = logins::find(&addresses)? else {
-        return Err(Failure::usage(format!("you are not logged in at {}", escape_text(&addresses))));
+        return Err(Failure::usage(format!("not logged in to {}", escape_text(&addresses))));
     };
     let revoked = revoke_token(&globals, &login).await;
     logins::save(&addresses, None)?;
@@ -164,7 +163,7 @@ pub async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> 
     out.text(&format!("{} is logged out\n", escape_text(&login.account)))?;
     out.flush()?;
     if let Err(error) = revoked {
-        print_notice(&format!("the hub may still know the token ({}); hubbub access lists it", error.message));
+        print_notice(&format!("could not revoke the token ({}); check hubbub token list", error.message));
     }
     Ok(())
 }

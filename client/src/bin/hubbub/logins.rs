@@ -37,7 +37,7 @@ pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
 
 /// Saves `login` for the comma-separated `servers`, or removes their logins if it is `None`.
 pub fn save(servers: &str, login: Option<&SavedLogin>) -> Result<(), Failure> {
-    let missing = || Failure::usage("there is no folder for logins: neither XDG_CONFIG_HOME nor HOME is set");
+    let missing = || Failure::usage("cannot save the login: neither XDG_CONFIG_HOME nor HOME is set");
     let dir = config_dir().ok_or_else(missing)?;
     update(&dir, servers, login).map_err(|error| file_error("write", &dir, &error))
 }
@@ -60,7 +60,7 @@ pub fn set_default_server(server: Option<&str>) -> Result<(), Failure> {
 }
 
 fn file_error(action: &str, dir: &Path, error: &io::Error) -> Failure {
-    Failure::usage(format!("cannot {action} {}, which has your logins: {error}", dir.join(LOGINS_FILE).display()))
+    Failure::usage(format!("cannot {action} the saved logins in {}: {error}", dir.join(LOGINS_FILE).display()))
 }
 
 fn read(dir: &Path) -> io::Result<Logins> {
@@ -78,9 +78,10 @@ fn update(dir: &Path, servers: &str, login: Option<&SavedLogin>) -> io::Result<(
     flock(&lock, FlockOperation::LockExclusive)?;
     let mut logins = read(dir)?;
     for server in servers.split(',') {
-        match login {
-            Some(login) => drop(logins.insert(server.to_owned(), login.clone())),
-            None => drop(logins.remove(server)),
+        if let Some(login) = login {
+            logins.insert(server.to_owned(), login.clone());
+        } else {
+            logins.remove(server);
         }
     }
     replace_synced(&dir.join(LOGINS_FILE), &serde_json::to_vec_pretty(&logins)?)
@@ -105,6 +106,6 @@ mod tests {
         let mode = std::fs::metadata(dir.join(LOGINS_FILE)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         std::fs::write(dir.join(LOGINS_FILE), "{").unwrap();
-        assert!(update(&dir, "a:1", None).is_err(), "what cannot be read is not replaced");
+        assert!(update(&dir, "a:1", None).is_err(), "a corrupt file is not overwritten");
     }
 }

@@ -39,7 +39,7 @@ pub async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure> {
     } else {
         let to = escape_text(&args.to);
         let confirmation = match reply.delivered_to.len() as u64 {
-            0 => format!("{to} is away and will get it later\n"),
+            0 => format!("{to} is offline; the message will be delivered later\n"),
             clients => format!("sent to {to} ({})\n", show::pluralize(clients, "client")),
         };
         out.text(&confirmation)?;
@@ -74,7 +74,7 @@ pub async fn request(globals: &Globals, args: RequestArgs) -> Result<(), Failure
     let text = text_or_stdin(&args.text)?;
     // Default to `null`, so that `hubbub request time --json` works.
     let text = if globals.json && args.text.is_empty() { "null".to_owned() } else { text };
-    let data = parse_payload(&text, globals.json).map_err(|e| invalid_json("the question", &e))?;
+    let data = parse_payload(&text, globals.json).map_err(|e| invalid_json("the request", &e))?;
     let mut connection = RetryingConnection::open(globals).await?;
     let client = connection.client.clone();
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);

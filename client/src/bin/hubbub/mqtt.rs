@@ -74,7 +74,7 @@ async fn retained(globals: &Globals, client: Client, pattern: Option<String>) ->
             let expires = message.expires_at.clone().unwrap_or_default();
             table.add_row([message.channel.clone(), message.bytes.to_string(), message.at.clone(), expires]);
         }
-        print_list(out, &table.render(out.style), "nothing is retained", list.truncated, &[])
+        print_list(out, &table.render(out.style), "no retained messages", list.truncated, &[])
     });
     command.await
 }
@@ -100,7 +100,7 @@ async fn sessions(globals: &Globals, client: Client, name: Option<String>) -> Re
                 session.expires_at.clone().unwrap_or_else(|| "connected".to_owned()),
             ]);
         }
-        print_list(out, &table.render(out.style), "there are no persistent sessions", list.truncated, &[])
+        print_list(out, &table.render(out.style), "no persistent sessions", list.truncated, &[])
     });
     command.await
 }

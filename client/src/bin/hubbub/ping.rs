@@ -83,7 +83,7 @@ fn summary(mut times: Vec<Duration>) -> String {
     let (below, above) = (times[(times.len() - 1) / 2], times[times.len() / 2]);
     let median = below + (above - below) / 2;
     format!(
-        "{} round trips: least {}, median {}, most {}",
+        "{} round trips: min {}, median {}, max {}",
         times.len(),
         format_latency(min),
         format_latency(median),
@@ -98,8 +98,8 @@ mod tests {
     #[test]
     fn summary_shows_min_median_and_max() {
         let times = [3, 1, 2].map(Duration::from_micros).to_vec();
-        assert_eq!(summary(times), "3 round trips: least 1 µs, median 2 µs, most 3 µs");
+        assert_eq!(summary(times), "3 round trips: min 1 µs, median 2 µs, max 3 µs");
         let times = [8, 2, 1, 4].map(Duration::from_micros).to_vec();
-        assert_eq!(summary(times), "4 round trips: least 1 µs, median 3 µs, most 8 µs");
+        assert_eq!(summary(times), "4 round trips: min 1 µs, median 3 µs, max 8 µs");
     }
 }

@@ -42,9 +42,9 @@ Examples:
   hubbub pub ops 'Build 512 failed'
   hubbub pub ops 'Disk is full' --title db1 --priority high --tag disk
   hubbub pub ops --header build=512 --json '{\"state\":\"failed\"}'
-  hubbub pub door 'Somebody is there' --file door.jpg
+  hubbub pub door 'Motion detected' --file door.jpg
   hubbub pub ops standup --at 9:30
-  hubbub pub ops 'no backup' --in 25h --schedule-key backup     (postpones it)
+  hubbub pub ops 'no backup' --in 25h --schedule-key backup     (reschedules)
   hubbub pub ops 'beat {{Count}}' --template --count 10 --interval 1s
   tail -f app.log | hubbub -t 1d pub logs.app -     (waits a day for a hub)
   git log -1 | hubbub pub commits     (all of standard input as one message)";
@@ -104,7 +104,7 @@ pub struct PubArgs {
 
 /// Options that control how a message is displayed. Each sets a header.
 #[derive(Debug, Args)]
-#[command(next_help_heading = "How it is shown")]
+#[command(next_help_heading = "Notification options")]
 struct NotificationArgs {
     /// Notification title
     #[arg(long, value_name = "TEXT", value_parser = free_text())]
@@ -143,17 +143,21 @@ impl NotificationArgs {
 fn parse_priority(text: &str) -> Result<String, String> {
     let level = notification::parse_priority(text);
     let word = level.and_then(|level| PRIORITIES.get(usize::from(level) - 1));
-    word.map(|word| (*word).to_owned()).ok_or_else(|| format!("try {}", PRIORITIES.join(", ")))
+    word.map(|word| (*word).to_owned()).ok_or_else(|| format!("must be one of {}", PRIORITIES.join(", ")))
 }
 
 fn parse_url(text: &str) -> Result<String, String> {
-    notification::is_url(text).then(|| text.to_owned()).ok_or_else(|| "try https://example.com".into())
+    if notification::is_url(text) {
+        Ok(text.to_owned())
+    } else {
+        Err("must be a URL, such as https://example.com".into())
+    }
 }
 
 fn parse_header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-        _ => Err("a header is written KEY=VALUE".into()),
+        _ => Err("must be in the form KEY=VALUE".into()),
     }
 }
 
@@ -162,18 +166,18 @@ pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
     args.headers.extend(args.notification.headers());
     let expand = args.template && !args.no_templates;
     if expand && (args.text.is_empty() || args.text == ["-"]) {
-        return Err(Failure::usage("--template is for TEXT; standard input is published as it is"));
+        return Err(Failure::usage("--template requires TEXT and cannot be used with standard input"));
     }
     if args.text == ["-"] {
         if args.file.is_some() {
-            return Err(Failure::usage("--file is for one message, not for the lines of standard input"));
+            return Err(Failure::usage("--file cannot be used when publishing lines from standard input"));
         }
         if args.count.is_some() {
-            return Err(Failure::usage("--count is for TEXT; with - each line is one message"));
+            return Err(Failure::usage("--count cannot be used when publishing lines from standard input"));
         }
         if args.at.is_some() || args.after.is_some() {
             return Err(Failure::usage(
-                "--at and --in are for one message, not for the lines of standard input",
+                "--at and --in cannot be used when publishing lines from standard input",
             ));
         }
         return publish_lines(globals, &args).await;
@@ -197,7 +201,8 @@ fn file_name(args: &PubArgs, path: &Path) -> String {
 
 /// Uploads an attachment to the hub.
 async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attachment, Failure> {
-    let (mut content, limit) = (Vec::new(), MAX_ATTACHMENT_BYTES as u64 + 1);
+    let limit = MAX_ATTACHMENT_BYTES as u64 + 1;
+    let mut content = Vec::new();
     let read = if path == Path::new("-") {
         std::io::stdin().take(limit).read_to_end(&mut content)
     } else {
@@ -206,7 +211,7 @@ async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attach
     read.map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
     if content.len() > MAX_ATTACHMENT_BYTES {
         return Err(Failure::usage(format!(
-            "{} is too large: a file may have {} MiB",
+            "{} is too large: attachments are limited to {} MiB",
             path.display(),
             MAX_ATTACHMENT_BYTES >> 20
         )));
@@ -221,7 +226,7 @@ async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attach
 /// Reads all of standard input as one message, stripping the final line terminator.
 fn read_stdin_message() -> Result<String, Failure> {
     if std::io::stdin().is_terminal() {
-        return Err(Failure::usage("nothing to publish: give TEXT, or - for the lines of standard input"));
+        return Err(Failure::usage("nothing to publish: pass TEXT, or - to read lines from standard input"));
     }
     let text = lines::read_stdin()?;
     let text = text.strip_suffix('\n').unwrap_or(&text);
@@ -488,7 +493,7 @@ impl<'a> Publisher<'a> {
                 self.progress.clear();
                 failure
                     .message
-                    .push_str(&format!("; published before it: {}", show::pluralize(self.sent, "message")));
+                    .push_str(&format!("; published {} before the error", show::pluralize(self.sent, "message")));
                 Err(failure)
             }
         }
@@ -504,7 +509,7 @@ impl<'a> Publisher<'a> {
                 _ => out.text(&format!(
                     "published {} to {}\n",
                     show::pluralize(self.sent, "message"),
-                    hubbub_shared::encoding::escape::escape_text(self.channel)
+                    escape_text(self.channel)
                 ))?,
             }
             out.flush()?;
@@ -520,14 +525,14 @@ impl<'a> Publisher<'a> {
             let sent = show::pluralize(self.sent, "message");
             let accepted = match failure.exit {
                 Exit::Rejected => match self.confirmed {
-                    0 => format!("; any of the {sent} sent until then may be missing"),
+                    0 => format!("; any of the {sent} sent so far may be missing"),
                     confirmed => format!(
                         "; {confirmed} were accepted, and any of the next {} may be missing",
                         self.sent - confirmed
                     ),
                 },
-                _ if self.confirmed == self.sent => format!("; accepted before it: {sent}"),
-                _ => format!("; of {sent} at least {} were accepted", self.confirmed),
+                _ if self.confirmed == self.sent => format!("; the hub accepted {sent} before the error"),
+                _ => format!("; the hub accepted at least {} of {sent}", self.confirmed),
             };
             failure.message.push_str(&accepted);
         }

@@ -85,10 +85,10 @@ impl Checkpoint {
     /// Opens and locks the checkpoint called `name`. Fails if it is in use, unreadable or corrupt.
     pub fn open(name: &str) -> Result<Checkpoint, Failure> {
         let name = ClientName::parse(name).map_err(|_| {
-            Failure::usage("--resume takes a name such as mailer: up to 32 letters, digits, _ - and .")
+            Failure::usage("invalid --resume name: use up to 32 letters, digits, _ - and ., such as mailer")
         })?;
         let dir = state_dir().ok_or_else(|| {
-            Failure::usage("--resume needs a folder: neither XDG_STATE_HOME nor HOME is set")
+            Failure::usage("--resume needs a state directory, but neither XDG_STATE_HOME nor HOME is set")
         })?;
         Checkpoint::open_in(&dir.join("resume"), name.as_str())
     }
@@ -100,7 +100,7 @@ impl Checkpoint {
         let lock = files::open_private(&dir.join(format!("{name}.lock"))).map_err(|e| file_error(&e))?;
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) => {
-                return Err(Failure::usage(format!("another program runs with --resume {name}")));
+                return Err(Failure::usage(format!("--resume {name} is in use by another process")));
             }
             // Proceed unlocked on file systems that do not support locking.
             Err(TryLockError::Error(e)) if e.kind() != ErrorKind::Unsupported => return Err(file_error(&e)),
@@ -110,7 +110,7 @@ impl Checkpoint {
             Ok(text) => {
                 let synced = || serde_json::from_slice(&std::fs::read(backup_path(&path)).ok()?).ok();
                 let saved = serde_json::from_slice(&text).ok().or_else(synced);
-                Some(saved.ok_or_else(|| file_error(&"it is damaged; delete it to start over"))?)
+                Some(saved.ok_or_else(|| file_error(&"file is corrupt; delete it to start over"))?)
             }
             Err(e) if e.kind() == ErrorKind::NotFound => None,
             Err(e) => return Err(file_error(&e)),
@@ -253,11 +253,12 @@ impl Checkpoint {
             }
             files::replace(&self.path, &text)
         });
-        (self.is_dirty, self.saved_at) = (written.is_err(), Some(Instant::now()));
+        self.is_dirty = written.is_err();
+        self.saved_at = Some(Instant::now());
         match written {
             Ok(()) => self.is_error_reported = false,
             Err(e) if !std::mem::replace(&mut self.is_error_reported, true) => {
-                print_notice(&format!("{}: {e}; the next run will repeat messages", self.path.display()));
+                print_notice(&format!("cannot save {}: {e}; the next run will repeat messages", self.path.display()));
             }
             Err(_) => {}
         }
@@ -279,7 +280,7 @@ fn backup_path(path: &Path) -> PathBuf {
 
 /// Returns the failure for a hub that is too old to provide message IDs.
 pub fn unsupported_hub() -> Failure {
-    Failure::new(Exit::Rejected, "this hub cannot tell where you are: --resume needs a newer one")
+    Failure::new(Exit::Rejected, "this hub does not support --resume; upgrade it")
 }
 
 #[cfg(test)]
@@ -311,19 +312,19 @@ mod tests {
         checkpoint.start(Since::from(Duration::from_secs(60)));
         drop(checkpoint);
         let mut checkpoint = open(dir.path());
-        assert!(since(&checkpoint).ends_with('Z'), "an age would start later each time");
-        assert!(Checkpoint::open_in(dir.path(), "mailer").unwrap_err().message.contains("another program"));
+        assert!(since(&checkpoint).ends_with('Z'), "a relative age is saved as an absolute time");
+        assert!(Checkpoint::open_in(dir.path(), "mailer").unwrap_err().message.contains("another process"));
         let tickets: Vec<u64> = (1..=4).map(|seq| checkpoint.begin(&message("ops", seq))).collect();
         checkpoint.complete(tickets[0]);
         checkpoint.complete(tickets[2]);
         drop(checkpoint);
         let mut checkpoint = open(dir.path());
-        assert_eq!(since(&checkpoint), message("", 1).id.unwrap().to_string(), "the second one was not done");
+        assert_eq!(since(&checkpoint), message("", 1).id.unwrap().to_string(), "the second message was not completed");
         assert_eq!(checkpoint.check_continuity(&message("ops", 1)), Continuity::Duplicate);
         assert_eq!(checkpoint.check_continuity(&message("dev", 7)), Continuity::InOrder);
         let gap = Gap { channel: "ops".into(), origin: "a-1".into(), missed: 1 };
         assert_eq!(checkpoint.check_continuity(&message("ops", 3)), Continuity::AfterGap(gap));
-        assert_eq!(checkpoint.check_continuity(&message("ops", 5)), Continuity::InOrder, "the library tells of later ones");
+        assert_eq!(checkpoint.check_continuity(&message("ops", 5)), Continuity::InOrder, "the library reports later gaps");
     }
 
     #[test]

@@ -22,8 +22,8 @@ Examples:
   hubbub access --check bob write ops
   hubbub access --check everyone subscribe 'team.>' && echo open
 
-Of several rules, those of the account come before those of everyone, and then the more specific one counts. \
-Without an admin's rights, you see what is said about yourself. --check exits with 1 if it is not allowed.")]
+An account's own rules take precedence over rules for everyone; within each set, the most specific rule wins. \
+Non-admins see only their own permissions. --check exits with 1 if access is denied.")]
 pub struct AccessArgs {
     /// Show only the rules that apply to this account, in order of precedence
     #[arg(long = "as", value_name = "NAME")]
@@ -58,17 +58,19 @@ pub async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> 
 /// Renders the permissions, followed by the tokens and bans, if any.
 fn render_access(list: &AccessReply, style: Style) -> String {
     let mut permissions =
-        Table::new(&[("WHO", Align::Left), ("MAY", Align::Left), ("ON", Align::Left), ("", Align::Left)]);
+        Table::new(&[("ACCOUNT", Align::Left), ("ACCESS", Align::Left), ("SUBJECT", Align::Left), ("", Align::Left)]);
     for account in &list.accounts {
         let rules: Vec<_> = list.rules.iter().filter(|r| r.who.eq_ignore_ascii_case(&account.name)).collect();
         let note = if account.password { "" } else { "tokens only" };
         let row = |access: &str, subject: &str, note: &str| [&account.name, access, subject, note].map(str::to_owned);
         if account.role == "admin" {
-            permissions.add_row(row("everything", "", "admin"));
+            permissions.add_row(row("all", "", "admin"));
         } else if rules.is_empty() {
-            permissions.add_row(row("what everyone may", "", note));
+            permissions.add_row(row("same as everyone", "", note));
         } else {
-            rules.iter().for_each(|r| permissions.add_row(row(&r.access.to_string(), &r.subject, note)));
+            for rule in rules {
+                permissions.add_row(row(&rule.access.to_string(), &rule.subject, note));
+            }
         }
     }
     let everyone: Vec<_> = list.rules.iter().filter(|rule| rule.who == "everyone").collect();
@@ -76,11 +78,11 @@ fn render_access(list: &AccessReply, style: Style) -> String {
         permissions.add_row([rule.who.clone(), rule.access.to_string(), rule.subject.clone(), String::new()]);
     }
     if everyone.is_empty() {
-        permissions.add_row(["everyone", "none", ">", "log in first"].map(str::to_owned));
+        permissions.add_row(["everyone", "none", ">", "login required"].map(str::to_owned));
     }
     let mut bans = Table::new(&[("BANNED", Align::Left), ("UNTIL", Align::Left), ("REASON", Align::Left)]);
     for ban in &list.bans {
-        let until = ban.until.as_deref().map_or_else(|| "hubbub unban".to_owned(), format_timestamp);
+        let until = ban.until.as_deref().map_or_else(|| "permanent".to_owned(), format_timestamp);
         bans.add_row([ban.whom.clone(), until, ban.reason.clone()]);
     }
     let tables = [permissions, token_table(&list.tokens), bans].map(|table| table.render(style));
@@ -91,11 +93,11 @@ fn render_access(list: &AccessReply, style: Style) -> String {
 fn token_table(list: &[TokenInfo]) -> Table {
     let mut tokens = Table::new(&[
         ("TOKEN", Align::Left),
-        ("OF", Align::Left),
-        ("FOR", Align::Left),
-        ("ONLY", Align::Left),
+        ("ACCOUNT", Align::Left),
+        ("LABEL", Align::Left),
+        ("SCOPE", Align::Left),
         ("LAST USED", Align::Left),
-        ("ENDS", Align::Left),
+        ("EXPIRES", Align::Left),
     ]);
     for token in list {
         let scope: Vec<String> = token.can.iter().flatten().map(ToString::to_string).collect();
@@ -129,7 +131,7 @@ pub async fn list_tokens(globals: &Globals, account: Option<&str>) -> Result<(),
     let AccessReply { accounts, mut tokens, .. } = fetch_access(globals).await?;
     if let Some(name) = account {
         if !accounts.iter().any(|account| account.name.eq_ignore_ascii_case(name)) {
-            let message = format!("{} is not among your accounts; see hubbub account list", escape_text(name));
+            let message = format!("account {} not found; see hubbub account list", escape_text(name));
             return Err(Failure::new(Exit::Rejected, message));
         }
         tokens.retain(|token| token.account.eq_ignore_ascii_case(name));
@@ -174,17 +176,17 @@ mod tests {
         assert_eq!(
             render_access(&list, Style::PLAIN),
             "\
-WHO       MAY                ON
-Ann       everything                   admin
-bob       what everyone may
-deploy    write              builds.>  tokens only
-everyone  read               status
+ACCOUNT   ACCESS            SUBJECT
+Ann       all                         admin
+bob       same as everyone
+deploy    write             builds.>  tokens only
+everyone  read              status
 
-TOKEN  OF      FOR  ONLY            LAST USED  ENDS
-3f9c   deploy  ci   write=builds.>  never      never
+TOKEN  ACCOUNT  LABEL  SCOPE           LAST USED  EXPIRES
+3f9c   deploy   ci     write=builds.>  never      never
 
-BANNED    UNTIL         REASON
-10.0.0.7  hubbub unban  too loud
+BANNED    UNTIL      REASON
+10.0.0.7  permanent  too loud
 "
         );
     }

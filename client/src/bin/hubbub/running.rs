@@ -203,7 +203,7 @@ mod tests {
             let default_dir = Some(dir.path().to_owned());
             assert_eq!(data_dir_of_peer(&dir.path().join("absent"), default_dir.clone(), addrs), default_dir);
             lock.unlock().unwrap();
-            assert_eq!(data_dir_of_peer(dir.path(), default_dir, addrs), None, "nobody holds the pid file");
+            assert_eq!(data_dir_of_peer(dir.path(), default_dir, addrs), None, "pid file is unlocked");
             drop(accepted);
         }
     }
@@ -231,12 +231,12 @@ mod tests {
             );
             RunFile::parse("1", content.as_bytes()).unwrap()
         };
-        assert!(LiveServer::from_run_file(&run(7)).is_none(), "there is no file");
+        assert!(LiveServer::from_run_file(&run(7)).is_none(), "pid file is missing");
         fs::write(&pid_file, "7\n").unwrap();
-        assert!(LiveServer::from_run_file(&run(7)).is_none(), "nobody holds it");
+        assert!(LiveServer::from_run_file(&run(7)).is_none(), "pid file is unlocked");
         let lock = File::open(&pid_file).unwrap();
         flock(&lock, FlockOperation::LockExclusive).unwrap();
-        assert!(LiveServer::from_run_file(&run(8)).is_none(), "another process holds it");
+        assert!(LiveServer::from_run_file(&run(8)).is_none(), "pid does not match");
         let server = LiveServer::from_run_file(&run(7)).unwrap();
         let waiting = std::thread::spawn(move || server.wait_for_exit().unwrap());
         drop(lock);

@@ -31,7 +31,7 @@ pub fn parse_at(text: &str) -> Result<ScheduleTime, String> {
     let now = Local::now();
     let time = clock::parse(text, &now)?;
     if time < now {
-        return Err(format!("that was {}", clock::format_relative(&time, &now)));
+        return Err(format!("time is in the past: {}", clock::format_relative(&time, &now)));
     }
     Ok(ScheduleTime::At(time))
 }
@@ -80,7 +80,7 @@ pub async fn schedule(globals: &Globals, request: ScheduleRequest<'_>, quiet: bo
     }
     globals
         .run_command_on(client, "schedule", request, |reply: &ScheduleReply, out| {
-            let warning = if reply.in_memory { "; a restart of the server forgets it" } else { "" };
+            let warning = if reply.in_memory { "; it will be lost if the server restarts" } else { "" };
             let (channel, when) = (escape_text(channel), format_timestamp(&reply.at));
             out.text(&format!("will be published to {channel} {when} (schedule {}){warning}\n", reply.id))
         })
@@ -105,7 +105,7 @@ Examples:
   hubbub schedules --cancel VPm9zqR00H39
   hubbub schedules ops --cancel-key backup
 
-Whoever scheduled a message under a name can cancel it with the same --name. Admins can cancel all.")]
+To cancel a message, use the same --name that scheduled it. Admins can cancel any message.")]
 pub struct SchedulesArgs {
     /// List only channels that match this pattern
     pattern: Option<String>,
@@ -124,8 +124,8 @@ pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Fai
     }
     if let Some(key) = args.cancel_key {
         // Do not log in as the operator, whose keys are in a different namespace.
-        let (params, confirmation) =
-            (json!({ "channel": args.pattern, "key": key }), format!("cancelled {}\n", escape_text(&key)));
+        let params = json!({ "channel": args.pattern, "key": key });
+        let confirmation = format!("canceled {}\n", escape_text(&key));
         let client = globals.connect(OnDisconnect::Exit).await?;
         return globals.run_command_on(client, "cancel", params, |_: &Value, out| out.text(&confirmation)).await;
     }
@@ -153,7 +153,7 @@ pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Fai
                     String::from_utf8_lossy(&message).into_owned(),
                 ]);
             }
-            print_list(out, &table.render(out.style), "nothing is scheduled", list.truncated, &list.missing)
+            print_list(out, &table.render(out.style), "no scheduled messages", list.truncated, &list.missing)
         })
         .await
 }
@@ -162,6 +162,6 @@ async fn cancel(globals: &Globals, id: &str) -> Result<(), Failure> {
     // The schedule's owner does not need to be the operator, so ignore a failed login.
     let client = globals.connect(OnDisconnect::Exit).await?;
     let _ = globals.login_as_operator(&client).await;
-    let confirmation = format!("cancelled {}\n", escape_text(id));
+    let confirmation = format!("canceled {}\n", escape_text(id));
     globals.run_command_on(client, "cancel", json!({ "schedule_id": id }), |_: &Value, out| out.text(&confirmation)).await
 }

@@ -27,16 +27,16 @@ pub fn read_secret(label: &str) -> Result<String, Failure> {
 pub fn read_new_password(qualifier: &str) -> Result<String, Failure> {
     let qualifier = if qualifier.is_empty() { String::new() } else { format!(" {qualifier}") };
     let password = read_secret(&format!("New password{qualifier} (at least {MIN_PASSWORD_BYTES} characters)"))?;
-    if !io::stdin().is_terminal() || read_secret("The same again")? == password {
+    if !io::stdin().is_terminal() || read_secret("Retype new password")? == password {
         return Ok(password);
     }
-    Err(Failure::usage("these were two different passwords; nothing was changed"))
+    Err(Failure::usage("passwords do not match; nothing was changed"))
 }
 
 fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
     let stdin = io::stdin();
     let read_error = |error: io::Error| Failure::usage(format!("cannot read from standard input: {error}"));
-    let missing = || Failure::usage(format!("standard input ended before this: {}", label.to_lowercase()));
+    let missing = || Failure::usage(format!("missing {}: unexpected end of standard input", label.to_lowercase()));
     let mut line = Vec::new();
     if stdin.is_terminal() {
         let echo_guard = if is_secret { Some(EchoGuard::new(&stdin).map_err(read_error)?) } else { None };
@@ -56,7 +56,7 @@ fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
     if line.is_empty() {
         return Err(missing());
     }
-    let line = String::from_utf8(line).map_err(|_| Failure::usage("what was typed is not UTF-8"))?;
+    let line = String::from_utf8(line).map_err(|_| Failure::usage("input is not valid UTF-8"))?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 

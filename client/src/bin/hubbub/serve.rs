@@ -35,13 +35,13 @@ Examples:
   hubbub serve disk --about 'free space' --exec 'df -h'
   hubbub serve sum --json --exec 'jq add' --parallel 8 --timeout 2s
 
-The command's standard input is the request, and its standard output is the response, without the last line \
-end. With --json both are JSON. If the command fails, the response is an error with the last line of its \
-standard error. Its environment has HUBBUB_SERVICE, HUBBUB_FROM, HUBBUB_REQUEST_ID and HUBBUB_DATA (if shorter \
-than 64 KiB and without NUL).
+The command receives the request on standard input. Its standard output, without the final newline, is the \
+response. With --json, both are JSON. If the command fails, the caller receives an error with the last line of \
+its standard error. The environment contains HUBBUB_SERVICE, HUBBUB_FROM, HUBBUB_REQUEST_ID and HUBBUB_DATA (if \
+shorter than 64 KiB and without NUL).
 
-A command that runs longer than --timeout is killed, and its caller gets an error. The first Ctrl-C or SIGTERM \
-ends the service and lets running commands finish; the second kills them.")]
+A command that runs longer than --timeout is killed, and the caller receives an error. The first Ctrl-C or \
+SIGTERM stops the service and lets running commands finish; the second kills them.")]
 pub struct ServeArgs {
     /// Service name
     service: String,
@@ -59,7 +59,7 @@ pub struct ServeArgs {
 /// Runs `hubbub serve`.
 pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
     let mut signals = Signals::new([Signal::Int, Signal::Term])
-        .map_err(|e| Failure::usage(format!("cannot listen to signals: {e}")))?
+        .map_err(|e| Failure::usage(format!("cannot register signal handlers: {e}")))?
         .fuse();
     // `--timeout` applies to the shell command, not to connecting.
     let connect_globals = Globals { timeout: None, ..globals.clone() };
@@ -101,7 +101,7 @@ pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
     futures::pin_mut!(finish);
     match select(finish, abort).await {
         Either::Left((unserved, _)) => unserved?,
-        Either::Right(_) => return Err(Failure::timeout("ended with requests unanswered")),
+        Either::Right(_) => return Err(Failure::timeout("shut down with requests still in flight")),
     }
     let _ = client.close().await;
     Ok(())
@@ -151,13 +151,13 @@ enum Response {
 fn to_response(output: ExecOutput, json: bool) -> Result<Response, String> {
     if !output.status.success() {
         let status = describe_status(output.status);
-        return Err(output.last_error_line.unwrap_or_else(|| format!("the command ended with {status}")));
+        return Err(output.last_error_line.unwrap_or_else(|| format!("the command failed with {status}")));
     }
     let mut text = lossy::decode(&output.stdout).into_owned();
     if json {
         return serde_json::from_str(text.trim())
             .map(Response::Json)
-            .map_err(|e| format!("the command's answer is not valid JSON: {e}"));
+            .map_err(|e| format!("the command's output is not valid JSON: {e}"));
     }
     if text.ends_with('\n') {
         text.pop();
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(respond(0, b"a\n\n", None, false).as_deref(), Ok("a\n"));
         assert_eq!(respond(0, b" {\"a\":1}\n", None, true).as_deref(), Ok("{\"a\":1}"));
         assert_eq!(respond(2, b"a", Some("no such file"), false), Err("no such file".into()));
-        assert_eq!(respond(2, b"a", None, false), Err("the command ended with exit code 2".into()));
+        assert_eq!(respond(2, b"a", None, false), Err("the command failed with exit code 2".into()));
         assert_eq!(respond(0, b"T\xfcr", None, false).as_deref(), Ok("Tür"));
         assert!(respond(0, b"{", None, true).is_err_and(|e| e.contains("JSON")));
     }

@@ -89,7 +89,7 @@ pub fn event(event: &Event, style: Style) -> Option<String> {
         Event::Closing(closing) => status(&format!("closing: {}", closing.error)),
         Event::Disconnected { reason } => status(&format!("disconnected: {reason}")),
         Event::Reconnected { name, server, previous_server, .. } if server == previous_server => {
-            status(&format!("connected again to {server} as {name}"))
+            status(&format!("reconnected to {server} as {name}"))
         }
         Event::Reconnected { name, server, addr, .. } => {
             status(&format!("connected to {server} at {addr} as {name}"))
@@ -129,13 +129,13 @@ pub fn gap(gap: &Gap) -> String {
     let missed = pluralize(gap.missed, "message");
     match gap.channel.as_str() {
         ">" => format!("gap: {missed} missed"),
-        channel => format!("gap: {missed} of {channel} missed"),
+        channel => format!("gap: {missed} missed in {channel}"),
     }
 }
 
 /// Returns a warning that names the servers that did not respond, if any.
 pub fn missing_servers_warning(servers: &[String]) -> Option<String> {
-    (!servers.is_empty()).then(|| format!("no answer from {}; the list is incomplete", servers.join(", ")))
+    (!servers.is_empty()).then(|| format!("no response from {}; the list is incomplete", servers.join(", ")))
 }
 
 /// Renders a table of servers. The connected server is marked with `*`.
@@ -179,9 +179,9 @@ pub fn clients(clients: &[ClientInfo], style: Style) -> String {
     if any_closed {
         let mut table = Table::new(&[
             ("NAME", Align::Left),
-            ("FROM", Align::Left),
-            ("SPEAKS", Align::Left),
-            ("FOR", Align::Right),
+            ("ADDRESS", Align::Left),
+            ("ENCODING", Align::Left),
+            ("DURATION", Align::Right),
             ("IN", Align::Right),
             ("OUT", Align::Right),
             ("CLOSED", Align::Left),
@@ -200,9 +200,9 @@ pub fn clients(clients: &[ClientInfo], style: Style) -> String {
     }
     let mut table = Table::new(&[
         ("NAME", Align::Left),
-        ("FROM", Align::Left),
-        ("SPEAKS", Align::Left),
-        ("FOR", Align::Right),
+        ("ADDRESS", Align::Left),
+        ("ENCODING", Align::Left),
+        ("DURATION", Align::Right),
         ("CHANNELS", Align::Left),
     ]);
     for c in clients {
@@ -261,9 +261,9 @@ mod tests {
         let reconnected = |server: &str| {
             let (name, addr) = ("bob".to_owned(), "10.0.0.2:7411".to_owned());
             let event = Event::Reconnected { name, server: server.into(), addr, previous_server: "alpha".into() };
-            self::event(&event, Style::PLAIN).expect("it is told")
+            self::event(&event, Style::PLAIN).expect("event is displayed")
         };
-        assert_eq!(reconnected("alpha"), "* connected again to alpha as bob");
+        assert_eq!(reconnected("alpha"), "* reconnected to alpha as bob");
         assert_eq!(reconnected("beta"), "* connected to beta at 10.0.0.2:7411 as bob");
     }
 
@@ -296,7 +296,7 @@ mod tests {
         assert_eq!(missing_servers_warning(&[]), None);
         assert_eq!(
             missing_servers_warning(&["beta".into(), "gamma".into()]).as_deref(),
-            Some("no answer from beta, gamma; the list is incomplete")
+            Some("no response from beta, gamma; the list is incomplete")
         );
     }
 
@@ -304,7 +304,7 @@ mod tests {
     fn gap_is_one_line() {
         let describe =
             |channel: &str, missed| gap(&Gap { channel: channel.into(), origin: "a-1".into(), missed });
-        assert_eq!(describe("ops", 1), "gap: 1 message of ops missed");
+        assert_eq!(describe("ops", 1), "gap: 1 message missed in ops");
         assert_eq!(describe(">", 7), "gap: 7 messages missed");
     }
 }

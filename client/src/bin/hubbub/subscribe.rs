@@ -44,23 +44,23 @@ Examples:
   hubbub sub ops --since 2h
   hubbub sub 'alerts.>' --resume mailer --exec './mail.sh'
 
-In a pattern, * stands for one token and > for all that follow. Messages go to standard output, everything \
-else to standard error. With --json, notices of possibly lost messages (gap, disconnected, reconnected) go to \
-standard output too; jq 'select(.event == \"message\")' drops them. After --timeout the command exits with 4, \
-unless it has received --count messages.
+In a pattern, * matches one token and > matches all remaining tokens. Messages go to standard output and \
+everything else to standard error. With --json, notices of possible message loss (gap, disconnected, reconnected) \
+also go to standard output; filter them out with jq 'select(.event == \"message\")'. After --timeout, the command \
+exits with 4 unless it has received --count messages.
 
---since starts with what the hub still has since an age (10m), a time (2026-05-01T09:30:00Z), or after the id of a message. \
---resume NAME remembers under this name what was printed, or for which the command of --exec has ended, and goes on after \
-that the next time. The first time, it starts now or at --since. If it is killed, it repeats the last moment at most.
+--since first replays the history from an age (10m), a time (2026-05-01T09:30:00Z) or a message ID. --resume NAME \
+saves the position of the last message that was printed or processed by --exec, and continues from there the next \
+time. The first run starts now, or at --since. If the process is killed, its last few messages may be repeated.
 
---exec runs the command with sh. The payload is its standard input. Its environment has HUBBUB_CHANNEL, \
+--exec runs the command with sh and passes the payload on standard input. The environment contains HUBBUB_CHANNEL, \
 HUBBUB_FROM, HUBBUB_SEQ, HUBBUB_ORIGIN, HUBBUB_AT, HUBBUB_PRIORITY (1 to 5) and HUBBUB_DATA (if shorter than 64 KiB \
-and without NUL), and if the message has them, HUBBUB_TITLE, HUBBUB_TAGS, HUBBUB_CLICK, HUBBUB_ICON, \
-HUBBUB_ATTACHMENT (its URL), HUBBUB_HEADERS (JSON), HUBBUB_REPLY and HUBBUB_VIA.
+and without NUL). If the message has them, it also contains HUBBUB_TITLE, HUBBUB_TAGS, HUBBUB_CLICK, HUBBUB_ICON, \
+HUBBUB_ATTACHMENT (a URL), HUBBUB_HEADERS (JSON), HUBBUB_REPLY and HUBBUB_VIA.
 
-With --group and --exec, every message is done: if the command fails, or this program or its machine dies, another \
-member of the group gets the message. HUBBUB_ATTEMPT counts from 1. After five attempts the message goes to the \
-channel $dead.GROUP. A message may be done twice. --no-ack delivers each message once, whatever becomes of it.")]
+With --group and --exec, delivery is at least once: if the command fails or this process dies, the message is \
+redelivered to a member of the group. HUBBUB_ATTEMPT counts attempts from 1. After five attempts, the message goes \
+to the channel $dead.GROUP. With --no-ack, messages are never redelivered.")]
 pub struct SubArgs {
     /// Channels or patterns
     #[arg(required = true, value_name = "CHANNEL")]
@@ -263,7 +263,7 @@ impl Subscriber {
     }
 
     fn timeout_failure(&self) -> Failure {
-        Failure::timeout(format!("the time limit of {} is over", humantime::format_duration(self.timeout)))
+        Failure::timeout(format!("timed out after {}", humantime::format_duration(self.timeout)))
     }
 }
 
@@ -354,7 +354,7 @@ async fn execute(
     client: &Client,
 ) -> Result<(), Failure> {
     let mut signals = Signals::new([Signal::Int, Signal::Term])
-        .map_err(|e| Failure::usage(format!("cannot listen to signals: {e}")))?
+        .map_err(|e| Failure::usage(format!("cannot register signal handlers: {e}")))?
         .fuse();
     let mut running = FuturesUnordered::new();
     let mut remaining = args.count.map_or(u64::MAX, NonZeroU64::get);
@@ -423,7 +423,7 @@ async fn process_message(command: &str, message: Message, format: OutputFormat, 
         client.nack(&message, INITIAL_RETRY_DELAY * 4u32.saturating_pow(message.attempt.clamp(1, 8) - 1)).await
     };
     if let Err(error) = result {
-        print_notice(&format!("{label}: the group will do it again: {error}"));
+        print_notice(&format!("{label}: the message will be redelivered: {error}"));
     }
 }
 
@@ -459,7 +459,7 @@ async fn run_command(command: &str, message: Message, format: OutputFormat, labe
     let shell_command = ShellCommand { command, env, input: data.into_bytes(), timeout: None, capture_limit: None };
     match exec::run(shell_command).await {
         Ok(output) if output.status.success() => return true,
-        Ok(output) => print_notice(&format!("{label}: the command ended with {}", describe_status(output.status))),
+        Ok(output) => print_notice(&format!("{label}: the command failed with {}", describe_status(output.status))),
         Err(error) => print_notice(&format!("{label}: {error}")),
     }
     false

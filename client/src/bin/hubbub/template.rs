@@ -8,9 +8,9 @@ pub const HELP: &str = "\
 Placeholders in TEXT and in header values, with --template:
   {{Count}}          1 for the first message, 2 for the second, …
   {{Time}}           the local time of day, such as 09:30:00
-  {{TimeStamp}}      the time, UTC, such as 2026-05-01T09:30:00.123Z
+  {{TimeStamp}}      the UTC time, such as 2026-05-01T09:30:00.123Z
   {{Unix}}           seconds since 1970; {{UnixNano}} nanoseconds
-  {{ID}}             a new uuid
+  {{ID}}             a new UUID
   {{Random MIN MAX}} MIN to MAX random letters and digits";
 
 /// The maximum length for `{{Random}}`, so that a typo cannot exhaust memory.

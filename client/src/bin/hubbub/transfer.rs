@@ -35,7 +35,9 @@ pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> 
     let mut out = Output::new();
     // Progress output would interleave with the messages on a terminal.
     let mut progress = Progress::new(!std::io::stdout().is_terminal());
-    let (mut count, mut first, mut missing) = (0, None, BTreeSet::new());
+    let mut count = 0;
+    let mut first = None;
+    let mut missing = BTreeSet::new();
     let mut after = since.unwrap_or_else(|| MessageId::default().to_string());
     loop {
         let page: HistoryReply =
@@ -68,7 +70,7 @@ pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> 
         return Ok(());
     }
     let names: Vec<String> = missing.iter().map(|name| escape_text(name)).collect();
-    Err(Failure::new(Exit::Rejected, format!("no answer from {}; its messages are missing", names.join(", "))))
+    Err(Failure::new(Exit::Rejected, format!("no response from {}; the export is incomplete", names.join(", "))))
 }
 
 /// Import messages exported with history --export
@@ -79,10 +81,10 @@ Examples:
   hubbub import ops.jsonl
   ssh other hubbub history ops --export | hubbub import
 
-Messages keep their time, sender, headers and id, so importing them again changes nothing. A channel that is not
-kept (hubbub create ops keep=30d) remembers only the last ones.
+Messages keep their time, sender, headers and ID, so importing them again has no effect. Only the most recent \
+messages are retained unless the channel is durable (hubbub create ops keep=30d).
 
-This is for admins.")]
+Requires admin privileges.")]
 pub struct ImportArgs {
     /// File to import, or - for standard input [default: -]
     file: Option<PathBuf>,
@@ -105,8 +107,12 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
     globals.login_as_operator(&client).await?;
     let max_batch_bytes = MAX_BATCH_BYTES.min(client.server_info().limits.max_frame / 2);
     let mut importer = Importer { client, first_line: 1, batch: Vec::new(), added: 0 };
-    let (mut progress, mut line) = (Progress::new(true), String::new());
-    let (mut line_number, mut count, mut bytes_read, mut batch_bytes) = (0, 0, 0, 0);
+    let mut progress = Progress::new(true);
+    let mut line = String::new();
+    let mut line_number = 0;
+    let mut count = 0;
+    let mut bytes_read = 0;
+    let mut batch_bytes = 0;
     loop {
         line.clear();
         let line_length = input.read_line(&mut line).map_err(|error| read_error(&name, error))?;
@@ -123,7 +129,7 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
         bytes_read += line_length;
         if !line.trim().is_empty() {
             let message: Box<RawValue> = serde_json::from_str(line.trim())
-                .map_err(|error| Failure::usage(format!("line {line_number} of {name} is not JSON: {error}")))?;
+                .map_err(|error| Failure::usage(format!("line {line_number} of {name} is not valid JSON: {error}")))?;
             importer.batch.push(message);
             count += 1;
             batch_bytes += line.len();
@@ -138,7 +144,7 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
         let skipped = match skipped {
             0 => String::new(),
             skipped => {
-                format!("; {skipped} were there already, or are older than what their channel remembers")
+                format!("; skipped {skipped} already present or outside the channel's retention")
             }
         };
         out.text(&format!("imported {}{skipped}\n", show::pluralize(added, "message")))?;

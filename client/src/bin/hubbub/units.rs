@@ -12,7 +12,7 @@ const MAX_DURATION: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 pub fn parse_timeout(text: &str) -> Result<Duration, String> {
     match parse_duration(text)? {
         Duration::ZERO => {
-            Err("it must be more than 0; omit it for the default, or try 500ms, 5s or 2m".into())
+            Err("must be greater than 0; omit it for the default, or try 500ms, 5s or 2m".into())
         }
         time => Ok(time),
     }
@@ -30,9 +30,9 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
         },
     };
     match time {
-        Some(time) if time > MAX_DURATION => Err("at most ten years; try 500ms, 5s or 2m".into()),
+        Some(time) if time > MAX_DURATION => Err("must be at most ten years; try 500ms, 5s or 2m".into()),
         Some(time) => Ok(time),
-        None => Err("try 500ms, 5s or 2m, or seconds alone, such as 0.5".into()),
+        None => Err("invalid duration; try 500ms, 5s or 2m, or a number of seconds such as 0.5".into()),
     }
 }
 
@@ -43,7 +43,7 @@ pub fn parse_delay(text: &str) -> Result<Duration, String> {
 
 /// Parses a positive integer. `T` must be a `NonZero` type.
 pub fn parse_positive<T: FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| "try a whole number from 1 on, such as 4".to_owned())
+    text.parse().map_err(|_| "must be a positive integer, such as 4".to_owned())
 }
 
 /// Parses a positive count with optional underscores and suffix: `5000`, `100_000`, `10k`, `2M`.
@@ -53,7 +53,7 @@ pub fn parse_count(text: &str) -> Result<u64, String> {
         None => text.strip_suffix('M').map_or((text, 1), |digits| (digits, 1_000_000)),
     };
     let number = digits.replace('_', "").parse::<u64>().ok().and_then(|n| n.checked_mul(unit));
-    number.filter(|n| *n > 0).ok_or_else(|| "try a number such as 5000, 10k or 2M".to_owned())
+    number.filter(|n| *n > 0).ok_or_else(|| "must be a positive integer, such as 5000, 10k or 2M".to_owned())
 }
 
 /// Formats a number with thousands separators: `1,234,567`.

@@ -162,7 +162,7 @@ impl Deliveries {
         let mut state = self.state.lock();
         let id = state.find(client, delivery)?;
         state.finish(id, Some(on_commit), |delivery| {
-            retry_after.map_or(Disposition::Ack, |delay| delivery.failure_disposition("refused by its member", delay))
+            retry_after.map_or(Disposition::Ack, |delay| delivery.failure_disposition("rejected by the consumer", delay))
         });
         self.activity.event.notify(1);
         Ok(())
@@ -202,7 +202,7 @@ impl Deliveries {
     /// Fails the deliveries of a closed client.
     pub(crate) fn client_closed(&self, client: &Client, turn: &mut TurnContext) {
         let ids = self.state.lock().ids_for_client(client).collect();
-        self.finish_all(ids, |delivery| delivery.failure_disposition("its member has gone", Duration::ZERO), turn);
+        self.finish_all(ids, |delivery| delivery.failure_disposition("consumer disconnected", Duration::ZERO), turn);
     }
 
     /// Fails overdue deliveries until the turn's budget is exhausted. Returns the next deadline, or
@@ -216,7 +216,7 @@ impl Deliveries {
             }
             turn.consume_budget(COMPLETION_COST);
             state.finish(id, None, |delivery| {
-                let reason = format!("not answered within {} s", seconds(delivery.config.ack_timeout));
+                let reason = format!("not acknowledged within {} s", seconds(delivery.config.ack_timeout));
                 delivery.failure_disposition(&reason, Duration::ZERO)
             });
         }
@@ -255,7 +255,7 @@ impl Deliveries {
 /// Returns the error for a delivery ID that the client does not hold.
 pub fn unknown_delivery(delivery: &str) -> ProtocolError {
     ProtocolError::bad_argument(format!(
-        "you have no delivery {}: it was answered, or its time was over and another member gets the message",
+        "unknown delivery {}: it was already acknowledged, or it timed out and will be redelivered",
         quote(delivery)
     ))
 }

@@ -109,7 +109,7 @@ impl Log {
             _ => {
                 number += 1;
                 self.add_segment(length);
-                self.segments.back_mut().expect("one was just added")
+                self.segments.back_mut().expect("a segment was just added")
             }
         };
         let offset = segment.bytes.len();

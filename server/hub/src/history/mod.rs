@@ -312,7 +312,9 @@ impl History {
     #[inline]
     pub fn notify_writer(&self) {
         if self.is_writer_waiting.load(Ordering::Relaxed) && self.is_writer_waiting.swap(false, Ordering::AcqRel) {
-            self.callback.get().into_iter().for_each(|callback| callback());
+            if let Some(callback) = self.callback.get() {
+            callback();
+            }
         }
     }
 

@@ -19,11 +19,11 @@ fn publish(channels: &ChannelManager, name: &str, texts: &[String]) {
     let channel = channels.open(name, turn.now).expect("a valid name");
     let items: Vec<Item<'_>> = texts.iter().map(|text| Item::new(Payload::Text(text))).collect();
     let publisher = Publisher::named("bob", DeliveryScope::Cluster);
-    channels.publish(&channel, &publisher, &items, "alpha-1", &mut turn).expect("there is room");
+    channels.publish(&channel, &publisher, &items, "alpha-1", &mut turn).expect("publish succeeds");
 }
 
 fn read(channels: &ChannelManager, name: &str, since: Since, limit: usize) -> Vec<(u64, String)> {
-    let buffer = channels.find(name).expect("it exists").read_history(since, limit, &channels.history);
+    let buffer = channels.find(name).expect("channel exists").read_history(since, limit, &channels.history);
     buffer.iter().map(|(seq, record)| (seq, record.item.payload.to_str().into_owned())).collect()
 }
 
@@ -40,7 +40,7 @@ fn read_returns_newest_messages_with_sequence_numbers() {
     assert_eq!(texts(&read(&channels, "ops", Since::AfterSeq(3), 9)), ["d"]);
     assert_eq!(texts(&read(&channels, "ops", Since::Time(0), 9)), ["b", "c", "d"]);
     assert!(read(&channels, "ops", Since::Time(i64::MAX), 9).is_empty());
-    let buffer = channels.find("ops").expect("it exists").read_history(Since::Start, 9, &channels.history);
+    let buffer = channels.find("ops").expect("channel exists").read_history(Since::Start, 9, &channels.history);
     let second = buffer.iter().nth(1).map(|(_, record)| channels.history.id(record.hlc)).expect("three messages");
     assert_eq!(texts(&read(&channels, "ops", Since::AfterId(second), 9)), ["d"]);
 }
@@ -86,7 +86,7 @@ fn saved_messages_leave_spill_buffer() {
     }
     assert_eq!((seen.len(), seen["a"], channels.history.changed_count()), (2, 1, 0));
     publish(&channels, "a", &["three".into()]);
-    let channel = channels.history.next_changed().expect("it has changed");
+    let channel = channels.history.next_changed().expect("channel has changed");
     let unsaved = channel.unsaved().records.expect("a new message");
     assert_eq!((unsaved.first_seq(), unsaved.last_seq()), (2, 2));
     // Saved messages remain readable while they are in the log.

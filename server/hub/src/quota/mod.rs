@@ -52,7 +52,9 @@ pub struct Quotas {
 
 impl Quotas {
     pub fn new(limits: Limits, tenant_limits: TenantLimits) -> Arc<Quotas> {
-        let (hasher, ledger, rates) = Default::default();
+        let hasher = RandomState::default();
+        let ledger = Mutex::default();
+        let rates = Mutex::default();
         Arc::new(Quotas { limits, tenant_limits, hasher, ledger, rates })
     }
 
@@ -110,7 +112,7 @@ impl Quotas {
 
 /// Returns the `too-many` error for an exhausted quota.
 pub fn exceeded(description: &str) -> ProtocolError {
-    ProtocolError::new(Code::TooMany, format!("your quota of {description} is used up; release some, or ask an admin"))
+    ProtocolError::new(Code::TooMany, format!("quota exceeded for {description}; release some or contact an admin"))
 }
 
 /// One tenant's handle to the ledger.

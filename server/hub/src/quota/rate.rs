@@ -32,8 +32,7 @@ pub struct RateLimiter {
 impl RateLimiter {
     /// Creates a limiter with the full burst available.
     pub fn new(limits: TenantLimits, now: Instant) -> RateLimiter {
-        let [messages, bytes] = [0, 0].map(AtomicU64::new);
-        RateLimiter { limits, created_at: now, messages_due: messages, bytes_due: bytes }
+        RateLimiter { limits, created_at: now, messages_due: AtomicU64::new(0), bytes_due: AtomicU64::new(0) }
     }
 
     /// Returns the maximum number of messages per call to [`try_acquire`](Self::try_acquire).
@@ -63,7 +62,7 @@ impl RateLimiter {
             let wait = due.load(Ordering::Relaxed).saturating_sub(now + BURST.as_nanos() as u64);
             if max > 0 && wait > 0 {
                 let wait = Duration::from_nanos(wait);
-                let message = format!("you may send {max} {unit} a second; wait {wait:.1?}");
+                let message = format!("rate limit of {max} {unit} per second exceeded; retry in {wait:.1?}");
                 return Err(ProtocolError::new(Code::RateLimited, message).retry_after(wait));
             }
         }
@@ -92,7 +91,7 @@ mod tests {
         let limiter = RateLimiter::new(TenantLimits { messages: 10, ..TenantLimits::default() }, start);
         let sent = |from: Instant| (0..1_000).take_while(|_| limiter.try_acquire(1, 1_000_000, from).is_ok()).count();
         assert_eq!(sent(start), 51);
-        let error = limiter.try_acquire(1, 1, start).expect_err("too many");
+        let error = limiter.try_acquire(1, 1, start).expect_err("burst is exhausted");
         assert_eq!((error.code, error.retry_ms), (Code::RateLimited, Some(100)));
         assert_eq!(sent(start + Duration::from_secs(1)), 10);
         assert!(

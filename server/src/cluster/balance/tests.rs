@@ -87,9 +87,9 @@ fn full_draining_and_unreported_servers_are_skipped() {
     let peers = [candidate(1, full), candidate(2, draining), candidate(3, Load::default()), unreachable];
     assert!(place_once(load(500), &peers).is_empty());
     let mut balancer = Balancer::new(OWN);
-    assert_eq!(server_numbers(&balancer.drain_targets(&peers)), [3], "but better than a stopping server");
+    assert_eq!(server_numbers(&balancer.drain_targets(&peers)), [3], "a draining server falls back to unreported servers");
     let with_capacity = [candidate(3, Load::default()), candidate(5, load(500))];
-    assert_eq!(server_numbers(&balancer.drain_targets(&with_capacity)), [5, 3], "after those that have room");
+    assert_eq!(server_numbers(&balancer.drain_targets(&with_capacity)), [5, 3], "unreported servers come last");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn new_report_replaces_estimate() {
     }
     assert_eq!(balancer.estimated_clients(&peers[0]), 15);
     peers[0].load = Load { seq: 2, clients: 13, ..peers[0].load };
-    assert_eq!(balancer.estimated_clients(&peers[0]), 13, "two did not arrive");
+    assert_eq!(balancer.estimated_clients(&peers[0]), 13, "two redirected clients never connected");
 }
 
 #[test]
@@ -271,7 +271,7 @@ proptest! {
             for n in server_numbers(&balancer.drain_targets(&peers)) {
                 let load = peers[n - 1].load;
                 prop_assert!(!load.draining);
-                prop_assert!(has_capacity(&load) || is_unreported(&load), "full servers are never named");
+                prop_assert!(has_capacity(&load) || is_unreported(&load), "full servers are never targets");
             }
             prop_assert!(balancer.redirects.len() <= peers.len().max(6));
         }

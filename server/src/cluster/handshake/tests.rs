@@ -17,8 +17,8 @@ impl Server {
             generation: 2,
             name: name.to_owned(),
             pid: 4711,
-            client_addr: "10.0.0.1:7000".parse().expect("an address"),
-            peer_addr: "[fe80::1]:7001".parse().expect("an address"),
+            client_addr: "10.0.0.1:7000".parse().expect("valid address"),
+            peer_addr: "[fe80::1]:7001".parse().expect("valid address"),
             version: "0.1.0".to_owned(),
         };
         let secrets: Vec<String> = secrets.iter().map(|secret| (*secret).to_owned()).collect();
@@ -30,14 +30,14 @@ impl Server {
     }
 
     fn initiate(&self, to: &Server) -> (Initiator<'_>, Vec<u8>) {
-        Initiator::new(self.config(), to.me.id).expect("the system has random bytes")
+        Initiator::new(self.config(), to.me.id).expect("OS randomness is available")
     }
 
     /// Processes a first message and returns the responder with its response.
     fn respond(&self, hello: Vec<u8>) -> Result<(Responder, Vec<u8>), HandshakeError> {
         let mut response = Vec::new();
         let responder = Responder::new(self.config(), &unframe(hello)?, |_| Ok(()), &mut response);
-        assert!(response.is_empty() || !matches!(responder, Err(HandshakeError::Unauthenticated)), "strangers get no answer");
+        assert!(response.is_empty() || !matches!(responder, Err(HandshakeError::Unauthenticated)), "unauthenticated peers must get no response");
         Ok((responder?, response))
     }
 }
@@ -66,7 +66,7 @@ fn handshake(a: &Server, b: &Server, mut tamper: impl FnMut(u8, &mut Vec<u8>)) -
 /// Returns the encryptor of one end and the matching decryptor of the other.
 fn record_pair() -> (Encryptor, Decryptor) {
     let (a, b) = pair();
-    let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("they meet");
+    let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("handshake succeeds");
     (session_a.encryptor, session_b.decryptor)
 }
 
@@ -83,15 +83,15 @@ fn assert_round_trip(mut a: Session, mut b: Session) {
 fn expect_rejection<T>(result: Result<T, HandshakeError>) -> (RejectCode, String) {
     match result {
         Err(HandshakeError::Rejected(code, message)) => (code, message),
-        Err(other) => panic!("not refused: {other}"),
-        Ok(_) => panic!("not refused"),
+        Err(other) => panic!("expected a rejection, got: {other}"),
+        Ok(_) => panic!("expected a rejection"),
     }
 }
 
 #[test]
 fn handshake_succeeds_with_shared_secret() {
     let (a, b) = pair();
-    let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("they meet");
+    let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("handshake succeeds");
     assert_eq!((&session_a.peer, &session_b.peer), (&b.me, &a.me));
     assert_round_trip(session_a, session_b);
 }
@@ -101,7 +101,7 @@ fn link_is_plaintext_only_if_both_ends_are_local() {
     for (a_is_local, b_is_local) in [(true, true), (true, false), (false, true), (false, false)] {
         let (mut a, mut b) = pair();
         (a.is_local, b.is_local) = (a_is_local, b_is_local);
-        let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("they meet");
+        let (session_a, session_b) = handshake(&a, &b, |_, _| ()).expect("handshake succeeds");
         let is_plaintext = a_is_local && b_is_local;
         assert_eq!((session_a.is_plaintext, session_b.is_plaintext), (is_plaintext, is_plaintext));
     }
@@ -113,7 +113,7 @@ fn handshake_succeeds_during_secret_rotation() {
     let steps = [step(&["old"]), step(&["old", "new"]), step(&["new", "old"]), step(&["new"])];
     for pair in steps.windows(2) {
         for (a, b) in [(&pair[0], &pair[1]), (&pair[1], &pair[0])] {
-            let (session_a, session_b) = handshake(a, b, |_, _| ()).expect("each knows the other's secret");
+            let (session_a, session_b) = handshake(a, b, |_, _| ()).expect("adjacent steps share a secret");
             assert_round_trip(session_a, session_b);
         }
     }
@@ -130,42 +130,42 @@ fn unauthenticated_peer_gets_no_response() {
     assert!(matches!(b.respond(vec![0; 2]), Err(HandshakeError::Unauthenticated)));
     let (_, mut hello) = a.initiate(&b);
     hello.pop();
-    assert!(matches!(b.respond(hello), Err(HandshakeError::Io(_))), "it waits for the rest");
+    assert!(matches!(b.respond(hello), Err(HandshakeError::Io(_))), "an incomplete message times out");
 }
 
 #[test]
 fn replayed_hello_cannot_complete_handshake() {
     let (a, b) = pair();
     let (initiator, hello) = a.initiate(&b);
-    let (first, response) = b.respond(hello.clone()).expect("it is ours");
-    let (replayed, _) = b.respond(hello).expect("it looks like ours");
-    let (_, proof) = initiator.finish(&unframe(response).expect("whole")).expect("they meet");
-    let proof = unframe(proof).expect("whole");
+    let (first, response) = b.respond(hello.clone()).expect("hello is accepted");
+    let (replayed, _) = b.respond(hello).expect("a replayed hello is accepted");
+    let (_, proof) = initiator.finish(&unframe(response).expect("message is complete")).expect("handshake succeeds");
+    let proof = unframe(proof).expect("message is complete");
     assert!(matches!(replayed.finish(&proof), Err(HandshakeError::Unauthenticated)));
-    first.finish(&proof).expect("they meet");
+    first.finish(&proof).expect("handshake succeeds");
 }
 
 #[test]
 fn reflected_and_stale_responses_are_rejected() {
     let (a, b) = pair();
     let (initiator, hello) = a.initiate(&b);
-    assert!(matches!(initiator.finish(&unframe(hello.clone()).expect("whole")), Err(HandshakeError::Unauthenticated)));
-    let (_, response) = b.respond(hello).expect("it is ours");
+    assert!(matches!(initiator.finish(&unframe(hello.clone()).expect("message is complete")), Err(HandshakeError::Unauthenticated)));
+    let (_, response) = b.respond(hello).expect("hello is accepted");
     let (second, _) = a.initiate(&b);
-    assert!(matches!(second.finish(&unframe(response).expect("whole")), Err(HandshakeError::Unauthenticated)));
+    assert!(matches!(second.finish(&unframe(response).expect("message is complete")), Err(HandshakeError::Unauthenticated)));
 }
 
 #[test]
 fn rejection_reason_reaches_both_ends() {
     let (a, b) = pair();
     let name_taken = (RejectCode::NameTaken, "another server is called a".to_owned());
-    let wrong_run_id = (RejectCode::WrongRunId, format!("this is b, run {}", b.me.id));
+    let wrong_run_id = (RejectCode::WrongRunId, format!("this is b with run ID {}", b.me.id));
     for (to, verdict, expected) in [(&b, Err(name_taken.clone()), name_taken), (&a, Ok(()), wrong_run_id)] {
         let ((initiator, hello), mut response) = (a.initiate(to), Vec::new());
-        let hello = unframe(hello).expect("whole");
+        let hello = unframe(hello).expect("message is complete");
         let responder = Responder::new(b.config(), &hello, |_| verdict, &mut response);
-        assert_eq!(expect_rejection(responder), expected, "for the log");
-        assert_eq!(expect_rejection(initiator.finish(&unframe(response).expect("whole"))), expected);
+        assert_eq!(expect_rejection(responder), expected, "on the responder");
+        assert_eq!(expect_rejection(initiator.finish(&unframe(response).expect("message is complete"))), expected);
     }
 }
 
@@ -180,7 +180,7 @@ fn invalid_names_and_versions_are_rejected() {
         assert_eq!(
             expect_rejection(handshake(&b, &a, |_, _| ())).0,
             RejectCode::BadMember,
-            "{name:?} {version:?}, as the acceptor"
+            "{name:?} {version:?}, as the responder"
         );
     }
 }
@@ -204,8 +204,8 @@ fn unknown_fields_and_codes_are_tolerated() {
     let (a, b) = pair();
     let mut hello = serde_json::to_value(Hello::new(a.config(), b.me.id)).expect("JSON");
     hello["mood"] = "fine".into();
-    serde_json::from_value::<Hello>(hello).expect("what it knows is there");
-    let code: RejectCode = serde_json::from_str("\"full-moon\"").expect("a reason that is not known yet");
+    serde_json::from_value::<Hello>(hello).expect("unknown fields are ignored");
+    let code: RejectCode = serde_json::from_str("\"full-moon\"").expect("unknown codes are accepted");
     assert_eq!(code, RejectCode::Unknown);
 }
 
@@ -213,10 +213,10 @@ fn unknown_fields_and_codes_are_tolerated() {
 fn largest_member_fits_into_message() {
     let (mut a, b) = pair();
     (a.me.name, a.me.version) = ("n".repeat(32), "v".repeat(32));
-    a.me.client_addr = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().expect("an address");
+    a.me.client_addr = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().expect("valid address");
     let (_, hello) = a.initiate(&b);
     assert!(hello.len() < 1024, "{}", hello.len());
-    b.respond(hello).expect("it is ours");
+    b.respond(hello).expect("hello is accepted");
 }
 
 #[test]
@@ -226,12 +226,12 @@ fn pieces_are_packed_into_few_records() {
     let (mut wire, mut plaintext) = (Vec::new(), Vec::new());
     encryptor.encrypt(&pieces.each_ref().map(Vec::as_slice), &mut wire);
     assert_eq!(wire.len(), 200_000 + 4 * (PREFIX_LEN + TAG_LEN));
-    decryptor.decrypt(&mut wire, &mut plaintext).expect("untouched");
+    decryptor.decrypt(&mut wire, &mut plaintext).expect("data is intact");
     assert_eq!((plaintext, wire.len()), (pieces.concat(), 0));
     encryptor.encrypt(&[&[0; MAX_PLAINTEXT]], &mut wire);
     assert_eq!(wire.len(), PREFIX_LEN + MAX_PLAINTEXT + TAG_LEN, "nothing follows a full record");
     encryptor.encrypt(&[&[]], &mut wire);
-    assert_eq!(wire.len(), PREFIX_LEN + MAX_PLAINTEXT + TAG_LEN, "no plaintext makes no record");
+    assert_eq!(wire.len(), PREFIX_LEN + MAX_PLAINTEXT + TAG_LEN, "empty input produces no record");
 }
 
 /// Encrypts each message into its own record. Also returns the matching decryptor.
@@ -255,8 +255,8 @@ proptest! {
     ) {
         let (a, b) = pair();
         let (initiator, hello) = a.initiate(&b);
-        let (responder, response) = b.respond(hello).expect("it is ours");
-        let (session, mut wire) = initiator.finish(&unframe(response).expect("whole")).expect("they meet");
+        let (responder, response) = b.respond(hello).expect("hello is accepted");
+        let (session, mut wire) = initiator.finish(&unframe(response).expect("message is complete")).expect("handshake succeeds");
         let mut encryptor = session.encryptor;
         messages.iter().for_each(|message| encryptor.encrypt(&[message], &mut wire));
 
@@ -268,10 +268,10 @@ proptest! {
             received.extend_from_slice(chunk);
             rest = tail;
             if waiting.is_some() {
-                let Some(proof) = take_message(&mut received).expect("untouched") else { continue };
-                decryptor = waiting.take().map(|end| end.finish(&proof).expect("they meet").decryptor);
+                let Some(proof) = take_message(&mut received).expect("data is intact") else { continue };
+                decryptor = waiting.take().map(|end| end.finish(&proof).expect("handshake succeeds").decryptor);
             }
-            decryptor.as_mut().expect("they have met").decrypt(&mut received, &mut plaintext).expect("untouched");
+            decryptor.as_mut().expect("handshake is complete").decrypt(&mut received, &mut plaintext).expect("data is intact");
             if rest.is_empty() { break }
         }
         prop_assert_eq!((plaintext, received.len()), (messages.concat(), 0));

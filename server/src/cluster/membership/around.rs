@@ -65,7 +65,9 @@ impl Membership {
         let left = announced_leave || self.loads.lock().get(run_id).draining;
         let (event, evicted) = self.roster.mark_down(addr, left, now.instant);
         self.effects.extend(event.map(Effect::Event));
-        evicted.into_iter().for_each(|run_id| self.prune_load(run_id));
+        if let Some(run_id) = evicted {
+            self.prune_load(run_id);
+        }
     }
 
     /// Handles a new identity at a known address: a new process, or a new generation of the same
@@ -183,9 +185,10 @@ impl Membership {
         }
         self.seed_rounds = self.seed_rounds.wrapping_add(1);
         let is_isolated = self.foca.num_members() == 0;
-        let max_seeds = match is_isolated {
-            true => MAX_SEEDS_PER_ROUND,
-            false => usize::from(self.seed_rounds.is_multiple_of(SEED_RETRY_ROUNDS)),
+        let max_seeds = if is_isolated {
+            MAX_SEEDS_PER_ROUND
+        } else {
+            usize::from(self.seed_rounds.is_multiple_of(SEED_RETRY_ROUNDS))
         };
         let mut targets = Vec::with_capacity(MAX_SEEDS_PER_ROUND + 2);
         for _ in 0..self.seeds.len() {

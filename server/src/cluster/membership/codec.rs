@@ -106,7 +106,7 @@ const STATE_LEFT: u8 = 3;
 
 fn ensure_remaining(buf: &impl Buf, bytes: usize) -> Result<(), CodecError> {
     if buf.remaining() < bytes {
-        return Err(CodecError("unexpected end"));
+        return Err(CodecError("unexpected end of packet"));
     }
     Ok(())
 }
@@ -137,12 +137,12 @@ fn get_text(buf: &mut impl Buf, max_length: usize) -> Result<String, CodecError>
     ensure_remaining(buf, 1)?;
     let length = usize::from(buf.get_u8());
     if length > max_length {
-        return Err(CodecError("a string is too long"));
+        return Err(CodecError("string too long"));
     }
     ensure_remaining(buf, length)?;
     let mut text = vec![0; length];
     buf.copy_to_slice(&mut text);
-    String::from_utf8(text).map_err(|_| CodecError("a string is not UTF-8"))
+    String::from_utf8(text).map_err(|_| CodecError("invalid UTF-8"))
 }
 
 impl Codec {
@@ -155,10 +155,10 @@ impl Codec {
         let m = &*id.member;
         let version = m.version.get(..m.version.len().min(MAX_VERSION_BYTES)).unwrap_or_default();
         if m.name.len() > MAX_NAME_BYTES {
-            return Err(CodecError("a name is too long"));
+            return Err(CodecError("name too long"));
         }
         if buf.remaining_mut() < Self::MAX_FULL_LEN + m.name.len() + version.len() {
-            return Err(CodecError("the packet is full"));
+            return Err(CodecError("packet is full"));
         }
         let same_ip = m.client_addr.ip() == m.peer_addr.ip();
         let flag = |on: bool, flag: u8| if on { flag } else { 0 };
@@ -194,17 +194,17 @@ impl Codec {
         let (name, version) = (get_text(buf, MAX_NAME_BYTES)?, get_text(buf, MAX_VERSION_BYTES)?);
         self.check_addr(peer_addr)?;
         if id.is_nil() || ClientName::parse(&name).is_err() {
-            return Err(CodecError("a server's name or id is invalid"));
+            return Err(CodecError("invalid server name or run ID"));
         }
         if !version.bytes().all(|b| b.is_ascii_graphic()) {
-            return Err(CodecError("a version is not printable"));
+            return Err(CodecError("version is not printable ASCII"));
         }
         Ok(Identity::new(Member { id, generation, name, pid, client_addr, peer_addr, version }))
     }
 
     fn put_key(id: &Identity, buf: &mut impl BufMut) -> Result<(), CodecError> {
         if buf.remaining_mut() < Self::MAX_KEY_LEN {
-            return Err(CodecError("the packet is full"));
+            return Err(CodecError("packet is full"));
         }
         buf.put_slice(id.member.id.as_bytes());
         if !id.member.id.is_nil() {
@@ -231,10 +231,10 @@ impl Codec {
 
     fn check_addr(&self, addr: SocketAddr) -> Result<(), CodecError> {
         if addr.port() == 0 || addr.ip().is_unspecified() || addr.ip().is_multicast() {
-            return Err(CodecError("an address is not that of a single server"));
+            return Err(CodecError("address is not a unicast address with a port"));
         }
         if self.loopback_only && !addr.ip().is_loopback() {
-            return Err(CodecError("a member is not on this machine"));
+            return Err(CodecError("member is on another host"));
         }
         Ok(())
     }
@@ -246,7 +246,7 @@ impl foca::Codec<Identity> for Codec {
     fn encode_header(&mut self, header: &Header<Identity>, mut buf: impl BufMut) -> Result<(), CodecError> {
         self.put_full(&header.src, &mut buf)?;
         if buf.remaining_mut() < 2 + 2 * Self::MAX_KEY_LEN + 2 {
-            return Err(CodecError("the packet is full"));
+            return Err(CodecError("packet is full"));
         }
         buf.put_u16(header.src_incarnation);
         Self::put_key(&header.dst, &mut buf)?;
@@ -288,7 +288,7 @@ impl foca::Codec<Identity> for Codec {
             8 => Message::Gossip,
             9 => Message::Broadcast,
             10 => Message::TurnUndead,
-            _ => return Err(CodecError("unknown kind of message")),
+            _ => return Err(CodecError("unknown message kind")),
         };
         Ok(Header { src, src_incarnation, dst, message })
     }
@@ -296,7 +296,7 @@ impl foca::Codec<Identity> for Codec {
     fn encode_member(&mut self, member: &foca::Member<Identity>, mut buf: impl BufMut) -> Result<(), CodecError> {
         let id = member.id();
         if buf.remaining_mut() < 3 {
-            return Err(CodecError("the packet is full"));
+            return Err(CodecError("packet is full"));
         }
         let is_own_leave = || id.member.id == self.run_id && self.leaving.load(Ordering::Relaxed);
         buf.put_u8(match member.state() {
@@ -316,7 +316,7 @@ impl foca::Codec<Identity> for Codec {
             0 => State::Alive,
             1 => State::Suspect,
             2 | STATE_LEFT => State::Down,
-            _ => return Err(CodecError("unknown state of a member")),
+            _ => return Err(CodecError("unknown member state")),
         };
         let mut id = self.get_full(&mut buf)?;
         id.left = kind == STATE_LEFT;
@@ -337,7 +337,7 @@ mod tests {
 
     fn member(name: &str, peer: &str, client: &str) -> Identity {
         let (peer_addr, client_addr) =
-            (peer.parse().expect("an address"), client.parse().expect("an address"));
+            (peer.parse().expect("valid address"), client.parse().expect("valid address"));
         let (id, version) = (Uuid::from_u128(7), "0.1.0".to_owned());
         let name = name.to_owned();
         Identity::new(Member { id, generation: 3, name, pid: 4, client_addr, peer_addr, version })
@@ -355,8 +355,8 @@ mod tests {
             id.left = true;
             let mut bytes = Vec::new();
             let update = foca::Member::new(id.clone(), 9, State::Down);
-            codec().encode_member(&update, &mut bytes).expect("there is room");
-            let decoded = codec().decode_member(&bytes[..]).expect("valid");
+            codec().encode_member(&update, &mut bytes).expect("buffer is unbounded");
+            let decoded = codec().decode_member(&bytes[..]).expect("encoding is valid");
             assert_eq!((decoded.incarnation(), decoded.state(), decoded.id().left), (9, State::Down, true));
             assert_eq!(*decoded.id().member, *id.member);
             for length in 0..bytes.len() {
@@ -379,7 +379,7 @@ mod tests {
         ] {
             let mut bytes = Vec::new();
             let update = foca::Member::alive(member(name, peer, "10.0.0.2:7000"));
-            codec().encode_member(&update, &mut bytes).expect("there is room");
+            codec().encode_member(&update, &mut bytes).expect("buffer is unbounded");
             assert!(codec().decode_member(&bytes[..]).is_err(), "{name} {peer}");
         }
         let long = foca::Member::alive(member(&"x".repeat(33), "10.0.0.2:1", "10.0.0.2:7000"));

@@ -65,7 +65,7 @@ impl Invalidates for LoadKey {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("invalid load")]
+#[error("invalid load report")]
 pub(super) struct InvalidLoad;
 
 /// The broadcast handler for load reports. The table is shared because foca does not expose its

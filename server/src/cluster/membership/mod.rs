@@ -104,7 +104,7 @@ pub struct Membership {
 
 fn foca_config(max_data: usize) -> Config {
     let every = |ms, members| {
-        let num_members = NonZeroUsize::new(members).expect("the cluster is not empty");
+        let num_members = NonZeroUsize::new(members).expect("count is non-zero");
         Some(PeriodicParams { frequency: Duration::from_millis(ms), num_members })
     };
     Config {

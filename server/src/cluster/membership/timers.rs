@@ -120,7 +120,9 @@ impl Timers {
         if lag >= SUSPEND_LAG && has_elapsed(self.last_shift, MIN_SHIFT_INTERVAL) {
             self.last_shift = Some(now);
             let mut entries = std::mem::take(&mut self.heap).into_vec();
-            entries.iter_mut().for_each(|Reverse(entry)| entry.deadline += lag + RESUME_GRACE);
+            for Reverse(entry) in &mut entries {
+                entry.deadline += lag + RESUME_GRACE;
+            }
             self.heap = entries.into();
         }
     }
@@ -231,7 +233,7 @@ mod tests {
         timers.add(now, TimerKind::Foca(Timer::SendIndirectProbe { probed_id, token: 1 }));
         timers.add(now + RESUME_GRACE, TimerKind::RequestMembers);
         let foca_first = ["Foca(SendIndirectProbe", "Foca(ProbeRandomMember(1", "Foca(PeriodicGossip(1"];
-        assert_eq!(drain_expired(&mut timers, now), [&foca_first[..], &["Seek", "Load"]].concat());
+        assert_eq!(drain_expired(&mut timers, now), [&foca_first[..], &["ContactSeeds", "BroadcastLoad"]].concat());
         assert_eq!(timers.next_deadline(), Some(now + RESUME_GRACE));
     }
 

@@ -90,7 +90,9 @@ impl World {
                 };
             }
         }
-        (0..count).for_each(|server| world.introduce(server));
+        for server in 0..count {
+            world.introduce(server);
+        }
         world.schedule_within(0, 1_000, Event::InjectFault);
         world
     }
@@ -170,7 +172,9 @@ impl World {
                     self.partitions.insert((a.min(b), a.max(b)));
                     let between = |l: &Link| !l.is_broken && l.ends.iter().all(|(s, _)| *s == a || *s == b);
                     let dead: Vec<_> = (0..self.links.len()).filter(|l| between(&self.links[*l])).collect();
-                    dead.into_iter().for_each(|link| self.break_link(link));
+                    for link in dead {
+                        self.break_link(link);
+                    }
                 }
             }
             _ => {
@@ -372,7 +376,7 @@ impl World {
                     *link_a.unwrap_or_else(|| panic!("{} and {}: no link", a.member.name, b.member.name)),
                 );
             }
-            assert_eq!(a.active.len(), self.servers.len() - 1, "a link to a dead run");
+            assert_eq!(a.active.len(), self.servers.len() - 1, "a link to a dead process is still active");
         }
         links
     }
@@ -397,7 +401,7 @@ struct SeedGuard(u64, usize);
 impl Drop for SeedGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("failed history: seed {}, {} servers", self.0, self.1);
+            eprintln!("simulation failed: seed {}, {} servers", self.0, self.1);
         }
     }
 }
@@ -416,7 +420,7 @@ fn simulate_seeds(seeds: std::ops::Range<u64>, count: usize) {
     for seed in seeds {
         let trace = simulate(seed, count);
         let _seed = SeedGuard(seed, count);
-        assert!(trace == simulate(seed, count), "the same seed gave another history");
+        assert!(trace == simulate(seed, count), "the same seed produced a different trace");
     }
 }
 

@@ -82,7 +82,7 @@ fn lower_id_dials_immediately_and_adopts() {
     let mut fixture = Fixture::linked_with_three();
     assert_eq!(fixture.arbiter.deadline(), None);
     assert_eq!(fixture.at(9, |s, now| s.add_peer(now, &member(3))), [], "already known");
-    assert_eq!(fixture.at(9, |s, now| s.add_peer(now, &member(2))), [], "itself");
+    assert_eq!(fixture.at(9, |s, now| s.add_peer(now, &member(2))), [], "own ID is ignored");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn only_stable_link_is_redialed_without_backoff() {
     assert_eq!(fixture.at(10_000, |s, now| s.on_link_lost(now, 1)), [lost(3), suspect(3), dial(3)]);
     fixture.at(10_000, |s, now| s.on_handshake(now, 2, id(3), true));
     assert_eq!(fixture.at(19_999, |s, now| s.on_link_lost(now, 2)), [lost(3), suspect(3)]);
-    let due = fixture.next_deadline(19_999).expect("a dial");
+    let due = fixture.next_deadline(19_999).expect("a dial is scheduled");
     assert!((20_049..=20_099).contains(&due), "{due}");
     assert_eq!(fixture.at(due + 1, |s, now| s.handle_timeout(now, 0.0)), [dial(3)]);
 }
@@ -158,7 +158,7 @@ fn backoff_doubles_up_to_five_seconds() {
     for round in 0..100 {
         let actions = fixture.at(now_ms, |s, now| s.on_dial_failed(now, id(3), DialError::Unreachable));
         assert_eq!(actions.len(), usize::from(round == 0), "suspected only once");
-        let due = fixture.next_deadline(now_ms).expect("a dial");
+        let due = fixture.next_deadline(now_ms).expect("a dial is scheduled");
         assert!((now_ms + backoff / 2..=now_ms + backoff).contains(&due), "{due}");
         (now_ms, backoff) = (due + 1, (backoff * 2).min(5_000));
         assert_eq!(fixture.at(now_ms, |s, now| s.handle_timeout(now, 0.9)), [dial(3)]);

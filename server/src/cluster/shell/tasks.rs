@@ -48,7 +48,7 @@ pub(super) async fn accept_links(driver: Arc<Driver>, acceptor: Acceptor) {
                 });
             }
             Err(e) => {
-                log::warn!(error:% = e; "cannot accept a connection from a server");
+                log::warn!(error:% = e; "cannot accept a peer connection");
                 rt::sleep(Duration::from_millis(100)).await;
             }
         }
@@ -83,7 +83,7 @@ fn handle_datagram(driver: &Arc<Driver>, packet: &[u8], received: io::Result<(us
             });
         }
         // ICMP errors for earlier packets, such as a closed port, surface here.
-        Err(e) => log::debug!(error:% = e; "a packet was rejected"),
+        Err(e) => log::debug!(error:% = e; "cannot receive a packet"),
     }
 }
 

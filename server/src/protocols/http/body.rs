@@ -122,7 +122,7 @@ impl Body {
     async fn next_frame(&mut self) -> Result<Bytes, HttpError> {
         let frame = self.incoming.frame().await.transpose();
         let frame =
-            frame.map_err(|_| HttpError::new(40000, "the body is incomplete, or its chunks are malformed"))?;
+            frame.map_err(|_| HttpError::new(40000, "truncated request body or malformed chunked encoding"))?;
         self.is_received = frame.is_none() || self.incoming.is_end_stream();
         Ok(frame.and_then(|frame| frame.into_data().ok()).unwrap_or_default())
     }
@@ -131,7 +131,7 @@ impl Body {
 /// Fails with 413 if a body of `length` bytes exceeds `max`.
 pub fn check_length(length: usize, max: usize) -> Result<(), HttpError> {
     if length > max {
-        return Err(HttpError::new(41301, format!("a body may have at most {max} bytes")));
+        return Err(HttpError::new(41301, format!("request body exceeds the limit of {max} bytes")));
     }
     Ok(())
 }

@@ -67,9 +67,9 @@ pub fn find(name: &str) -> Result<&'static CommandSpec, HttpError> {
     Err(match COMMANDS.iter().find(|spec| spec.name == name && spec.encodings != Encodings::TextOnly) {
         Some(_) => HttpError::new(
             40000,
-            format!("{name} needs a connection that stays: use the WebSocket /v1/connect"),
+            format!("{name} requires a persistent connection; use the WebSocket at /v1/connect"),
         ),
-        None => HttpError::new(40401, format!("there is no /v1/{name}; /openapi.json lists all")),
+        None => HttpError::new(40401, format!("unknown endpoint /v1/{name}; see /openapi.json")),
     })
 }
 
@@ -95,7 +95,7 @@ impl<'a> Arguments<'a> {
                 let index = spec.args.iter().position(|arg| arg.name == name).ok_or_else(|| {
                     let names: Vec<_> = spec.args.iter().map(|arg| arg.name).collect();
                     let message =
-                        format!("{} has no argument {name:?}; it takes {}", spec.name, names.join(", "));
+                        format!("unknown argument {name:?} for {}; expected one of: {}", spec.name, names.join(", "));
                     HttpError::new(40000, message)
                 })?;
                 query_values[index] = Some(value);
@@ -133,7 +133,7 @@ impl<'a> Arguments<'a> {
                 let missing =
                     spec.args.iter().zip(&values).find(|(arg, value)| arg.required && value.is_none());
                 if let Some((arg, _)) = missing {
-                    return Err(HttpError::new(40000, format!("{} needs {}", spec.name, arg.name)));
+                    return Err(HttpError::new(40000, format!("{} requires the argument {}", spec.name, arg.name)));
                 }
                 Ok(Command { spec, id: None, values })
             }

@@ -55,9 +55,9 @@ fn without_newline(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>)) {
 pub fn upgrade(request: &Request<'_>, protocol: Option<&str>) -> Result<Response, HttpError> {
     let is_handshake = request.is_websocket_upgrade() && !request.is_head && !request.is_http_10;
     let key = request.header("sec-websocket-key").filter(|_| is_handshake);
-    let key = key.ok_or_else(|| HttpError::new(40016, "this address is for WebSockets"))?;
+    let key = key.ok_or_else(|| HttpError::new(40016, "this endpoint requires a WebSocket handshake"))?;
     if request.header("sec-websocket-version").is_some_and(|version| version != "13") {
-        return Err(HttpError::new(42600, "this server speaks version 13 of WebSocket"));
+        return Err(HttpError::new(42600, "unsupported WebSocket version; expected 13"));
     }
 
     let response = response::empty(StatusCode::SWITCHING_PROTOCOLS)
@@ -155,7 +155,7 @@ impl WebSocketTunnel {
         }
         if !message.starts_with(b"{") {
             self.process_pending(turn);
-            let message = r#"a message is one JSON object, such as {"op":"help","id":1}"#;
+            let message = r#"expected one JSON object per message, such as {"op":"help","id":1}"#;
             let error = ProtocolError::new(Code::BadJson, message);
             self.server.hub.send(&self.client, &Outgoing::Error(None, &error), 0, turn);
             return;
@@ -174,7 +174,8 @@ impl WebSocketTunnel {
 
 impl Protocol for WebSocketTunnel {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
-        let (unread, mut used) = (input.unread(), 0);
+        let unread = input.unread();
+        let mut used = 0;
         loop {
             self.process_pending(turn);
             // Stop decoding while commands are pending, for example because the client is not
@@ -183,7 +184,8 @@ impl Protocol for WebSocketTunnel {
                 break;
             }
             self.caller.refresh();
-            let (batch_start, limits) = (used, self.server.limits_for(&self.caller));
+            let batch_start = used;
+            let limits = self.server.limits_for(&self.caller);
             // One WebSocket message may hold several MQTT packets, so a small `max_packet` must not
             // lower the limit.
             let max = if self.is_native { limits.max_frame } else { limits.max_frame.max(limits.max_packet) };

@@ -60,11 +60,13 @@ impl Protocol for HttpConnection {
         writer: &Arc<Writer>,
         unread: &mut Vec<u8>,
     ) -> Option<BoxFuture<'static, TakeoverOutcome>> {
-        let (pipe, client) = (self.pipe.take()?, &self.client);
+        let pipe = self.pipe.take()?;
+        let client = &self.client;
         let transport =
             Transport::new(writer.hub.clone(), client.clone(), pipe.clone(), std::mem::take(unread));
         let socket = transport.socket.clone();
-        let (activity, successor) = (socket.activity.clone(), Arc::default());
+        let activity = socket.activity.clone();
+        let successor = Arc::default();
         let session = Session::new(&self.shared, writer, client, &pipe, &activity, &successor);
         let next_completion = Arc::<Mutex<_>>::default();
         let service = Service {
@@ -118,7 +120,8 @@ impl hyper::service::Service<hyper::Request<Incoming>> for Service {
 
     fn call(&self, request: hyper::Request<Incoming>) -> Self::Future {
         let mut activity = self.activity.lock();
-        (activity.awaits_head, activity.last_progress) = (false, Instant::now());
+        activity.awaits_head = false;
+        activity.last_progress = Instant::now();
         let pipeline_index = activity.requests_since_read;
         activity.requests_since_read += 1;
 
@@ -178,7 +181,8 @@ impl Driver {
                 polled => polled.map(Some),
             }
         });
-        let (outcome, successor) = (outcome.await, successor.lock().take());
+        let outcome = outcome.await;
+        let successor = successor.lock().take();
 
         match (outcome, successor) {
             (None, Some(Successor::Body(protocol))) => {
@@ -253,7 +257,7 @@ impl Driver {
 
             if is_write_blocked {
                 self.client
-                    .on_stalled(&self.writer, format!("nothing was read of what was sent for {timeout_s} s"));
+                    .on_stalled(&self.writer, format!("no data was read for {timeout_s} s"));
                 return Poll::Ready(Err("connection timed out"));
             }
             if !self.client.is_waiting() && self.client.outbox.queued() == 0 {

@@ -39,7 +39,7 @@ fn detect_with(bytes: &[u8], start: impl FnOnce() -> Box<dyn Protocol>) -> Detec
 impl Protocol for RejectedRequest {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
         self.client.set_close_frame(rejection_response(input.unread()));
-        let error = ProtocolError::new(Code::BadCommand, "it sent an HTTP request to a port of an older system");
+        let error = ProtocolError::new(Code::BadCommand, "HTTP request on a legacy protocol port");
         self.server.hub.close(&self.client, CloseReason::Error(error), turn);
         input.unread().len()
     }
@@ -100,7 +100,7 @@ fn classify_first_line(bytes: &[u8]) -> FirstLine {
 /// Builds the complete 400 response to a request that starts with `request`.
 fn rejection_response(request: &[u8]) -> Box<[u8]> {
     let text =
-        "This port of a Hubbub hub is for an older system. Send HTTP requests to the hub's client port.\n";
+        "This Hubbub port serves a legacy protocol. Send HTTP requests to the hub's client port.\n";
     // A response to HEAD has a `Content-Length` but no body.
     let body = if request.trim_ascii_start().starts_with(b"HEAD ") { "" } else { text };
     let head = "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nConnection: close\r\n";

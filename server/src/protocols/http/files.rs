@@ -73,14 +73,16 @@ impl Session {
         body: &mut Body,
     ) -> Result<Attachment, HttpError> {
         let NewFile { name, kind, subject, message_bytes } = file;
-        let (shared, tenant) = (self.shared.clone(), self.client.tenant());
+        let shared = self.shared.clone();
+        let tenant = self.client.tenant();
         self.authorize_file(kind, subject)?;
         shared.server.engine()?;
-        let files = shared.files.as_ref().ok_or_else(|| HttpError::new(40014, "this server takes no files"))?;
-        let (max, mut charged) = (MAX_ATTACHMENT_BYTES.max(shared.server.hub.limits.max_frame), body.known_length());
+        let files = shared.files.as_ref().ok_or_else(|| HttpError::new(40014, "attachments are disabled on this server"))?;
+        let max = MAX_ATTACHMENT_BYTES.max(shared.server.hub.limits.max_frame);
+        let mut charged = body.known_length();
         body::check_length(charged, max)?;
         if charged > files.budget {
-            return Err(HttpError::new(41301, format!("this server has {} bytes for files", files.budget)));
+            return Err(HttpError::new(41301, format!("file exceeds this server's attachment storage of {} bytes", files.budget)));
         }
         self.caller.charge_rate_limit(1, || name.len() + charged + message_bytes, Now::read())?;
         self.wait_for(files.check_quota(tenant, charged)).await?;
@@ -103,7 +105,7 @@ impl Session {
             let deadline = Instant::now() + Duration::from_millis(MAX_UPLOAD_MS.unsigned_abs());
             let chunk = rt::timeout_at(deadline, body.read(CHUNK_BYTES)).await;
             let chunk =
-                chunk.ok_or_else(|| HttpError::new(40000, "the upload has stalled; send it again"))??;
+                chunk.ok_or_else(|| HttpError::new(40000, "upload timed out; please retry"))??;
             size += chunk.len();
             body::check_length(size, max)?;
             if size > charged {
@@ -177,7 +179,7 @@ pub fn download(
     let requested_range = request.header("range").and_then(|range| parse_byte_range(range, size));
     if requested_range.as_ref().is_some_and(Range::is_empty) {
         let error =
-            HttpError::new(41600, format!("the range is outside of the file, which has {size} bytes"));
+            HttpError::new(41600, format!("range not satisfiable: the file has {size} bytes"));
         return Ok(response::error(&error).with_header_value(header::CONTENT_RANGE, format!("bytes */{size}")));
     }
 

@@ -36,27 +36,27 @@ type StatsMetric = (&'static str, bool, &'static str, fn(&StatsReply) -> f64);
 
 const STATS_METRICS: &[StatsMetric] = &[
     ("uptime_seconds", false, "Seconds since the server started.", |s| s.uptime_s),
-    ("clients", false, "Clients connected now.", |s| s.clients as f64),
+    ("clients", false, "Connected clients.", |s| s.clients as f64),
     ("connections", true, "Connections accepted.", |s| s.clients_total as f64),
-    ("clients_refused", true, "Connections refused because the server was full.", |s| {
+    ("clients_refused", true, "Connections rejected because the server was full.", |s| {
         s.clients_refused as f64
     }),
-    ("channels", false, "Channels now.", |s| s.channels as f64),
-    ("subscriptions", false, "Subscriptions now.", |s| s.subscriptions as f64),
-    ("messages_received", true, "Messages that clients published.", |s| s.messages_in as f64),
+    ("channels", false, "Current number of channels.", |s| s.channels as f64),
+    ("subscriptions", false, "Current number of subscriptions.", |s| s.subscriptions as f64),
+    ("messages_received", true, "Messages published by clients.", |s| s.messages_in as f64),
     ("messages_sent", true, "Messages queued to clients.", |s| s.messages_out as f64),
     ("received_bytes", true, "Bytes read.", |s| s.bytes_in as f64),
     ("sent_bytes", true, "Bytes written.", |s| s.bytes_out as f64),
-    ("slow_consumers", true, "Clients closed because they read too slowly.", |s| s.slow_consumers as f64),
-    ("refusals", true, "Commands refused.", |s| s.refusals as f64),
-    ("services", false, "Services offered now.", |s| s.services as f64),
-    ("requests_open", false, "Requests that wait for a reply now.", |s| s.requests_open as f64),
+    ("slow_consumers", true, "Clients disconnected for reading too slowly.", |s| s.slow_consumers as f64),
+    ("refusals", true, "Commands rejected.", |s| s.refusals as f64),
+    ("services", false, "Registered services.", |s| s.services as f64),
+    ("requests_open", false, "Requests awaiting a reply.", |s| s.requests_open as f64),
     ("requests", true, "Requests to services.", |s| s.requests_total as f64),
-    ("history_bytes", false, "Bytes of history in memory now.", |s| s.history_bytes as f64),
-    ("memory_bytes", false, "Memory allocated now.", |s| s.memory_bytes as f64),
-    ("peers", false, "Links to other servers now.", |s| s.peers as f64),
-    ("link_received_bytes", true, "Bytes read from other servers.", |s| s.link_bytes_in as f64),
-    ("link_sent_bytes", true, "Bytes written to other servers.", |s| s.link_bytes_out as f64),
+    ("history_bytes", false, "Size of the history cache in bytes.", |s| s.history_bytes as f64),
+    ("memory_bytes", false, "Allocated memory in bytes.", |s| s.memory_bytes as f64),
+    ("peers", false, "Linked peers.", |s| s.peers as f64),
+    ("link_received_bytes", true, "Bytes read from peers.", |s| s.link_bytes_in as f64),
+    ("link_sent_bytes", true, "Bytes written to peers.", |s| s.link_bytes_out as f64),
 ];
 
 /// State retained between scrapes.
@@ -84,21 +84,22 @@ impl Metrics {
         }
         let version = gauges("version", [(env!("CARGO_PKG_VERSION"), 1)]);
         registry.register("build_info", "The version, as a label", version);
-        let help = "From reading what clients sent until all that it led to was written";
+        let help = "Time from reading client input until all resulting output is written";
         registry.register("delivery_seconds", help, server.hub.counters.delivery_latency.0.clone());
         registry.register("logins", "Logins by method and result", audit::LOGINS.clone());
         self.register_protocols(server.hub.clone(), registry.sub_registry_with_prefix("protocol")).await;
         register_store(server, tenant, &mut registry).await;
 
         let mut encoded = String::new();
-        text::encode(&mut encoded, &registry).expect("a String accepts all writes");
+        text::encode(&mut encoded, &registry).expect("writing to a String cannot fail");
         encoded
     }
 
     async fn register_protocols(&self, hub: Arc<Hub>, registry: &mut Registry) {
         let count = move || {
             // Read the closed clients' totals first, so that no client is counted twice.
-            let (mut traffic, mut connected) = (hub.counters.closed_traffic.lock().clone(), BTreeMap::new());
+            let mut traffic = hub.counters.closed_traffic.lock().clone();
+            let mut connected = BTreeMap::new();
             for client in hub.clients.all() {
                 let name = client.format().name;
                 traffic.entry(name)
@@ -109,7 +110,7 @@ impl Metrics {
             (traffic, connected)
         };
         let (traffic, connected) = rt::unblock(count).await;
-        registry.register("clients", "Clients connected now", gauges("protocol", connected));
+        registry.register("clients", "Connected clients", gauges("protocol", connected));
 
         let mut totals = self.totals.lock();
         for (name, current) in traffic {
@@ -122,23 +123,24 @@ impl Metrics {
             received.get_or_create(&[("protocol", name)]).inc_by(total.messages_in);
             sent.get_or_create(&[("protocol", name)]).inc_by(total.messages_out);
         }
-        registry.register("messages_received", "Messages that clients published", received);
+        registry.register("messages_received", "Messages published by clients", received);
         registry.register("messages_sent", "Messages queued to clients", sent);
     }
 }
 
 async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
     let Some(store) = &server.store else { return };
-    let (counters, in_flight) = (&server.hub.counters, server.hub.groups.deliveries.leases().len());
-    registry.register("store_commit_seconds", "The duration of transactions", counters.commit_latency.0.clone());
+    let counters = &server.hub.counters;
+    let in_flight = server.hub.groups.deliveries.leases().len();
+    registry.register("store_commit_seconds", "Transaction duration", counters.commit_latency.0.clone());
     let failures = ConstCounter::new(counters.failed_commits.get());
-    registry.register("store_commit_failures", "Transactions that have failed", failures);
+    registry.register("store_commit_failures", "Failed transactions", failures);
     let queued = ConstGauge::new(store.queued_bytes() as i64);
-    registry.register("store_queued_bytes", "Bytes that wait to be committed now", queued);
+    registry.register("store_queued_bytes", "Bytes waiting to be committed", queued);
     let is_writable = ConstGauge::new(i64::from(store.health().is_none_or(|health| health.writable)));
     registry.register("store_writable", "Whether the database accepts commits", is_writable);
     let in_flight = ConstGauge::new(in_flight as i64);
-    registry.register("queue_jobs_in_flight", "Jobs that clients of this server work on now", in_flight);
+    registry.register("queue_jobs_in_flight", "Jobs being processed by clients of this server", in_flight);
 
     let depths = store.query(tenant, |sql| {
         let depth = |(kind, pattern)| Ok((kind, queue::depth(sql, pattern, MAX_COUNTED_JOBS)? as i64));
@@ -146,7 +148,7 @@ async fn register_store(server: &Server, tenant: u64, registry: &mut Registry) {
     });
     // The series are omitted while the database is unavailable.
     let depths = rt::timeout_at(Instant::now() + DATABASE_TIMEOUT, depths).await.and_then(Result::ok);
-    let help = "Entries in the durable queues of all servers now, up to 100,000 of each kind";
+    let help = "Jobs in the cluster's durable queues, counted up to 100,000 per kind";
     registry.register("queue_jobs", help, gauges("kind", depths.unwrap_or_default()));
 }
 

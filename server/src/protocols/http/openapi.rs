@@ -53,7 +53,7 @@ fn generate() -> Value {
                 "token": {"type": "http", "scheme": "bearer"},
                 "password": {"type": "http", "scheme": "basic"},
             },
-            "responses": {"Error": {"description": "The request has failed.", "content": {JSON: {"schema": error}}}},
+            "responses": {"Error": {"description": "The request failed.", "content": {JSON: {"schema": error}}}},
             "schemas": api.schemas.take_definitions(true),
         },
     })
@@ -163,12 +163,12 @@ impl Builder {
             parameter("header", "Title", "The notification's title."),
             parameter("header", "Priority", "1 to 5, or min, low, default, high, max."),
             parameter("header", "Tags", "Tags, separated by commas."),
-            parameter("header", "Click", "The URL that a click on the notification opens."),
+            parameter("header", "Click", "The URL to open when the notification is clicked."),
             parameter("header", "At", "When to publish the message: a time, or a delay."),
         ]);
         for (route, id, summary) in [
-            ("PUT /{channel}", "put", "publish a message, as ntfy does"),
-            ("POST /{channel}", "post", "publish a message, as ntfy does"),
+            ("PUT /{channel}", "put", "publish a message (ntfy-compatible)"),
+            ("POST /{channel}", "post", "publish a message (ntfy-compatible)"),
             ("PUT /{channel}/{sequence_id}", "replace", "publish a message that replaces a notification"),
         ] {
             let operation = self.add_json::<JsonEvent<'_>>(route, id, summary);
@@ -176,7 +176,7 @@ impl Builder {
             operation["requestBody"] = json!({"content": {"text/plain": {"schema": {"type": "string"}}}});
         }
 
-        self.add_json::<JsonEvent<'_>>("POST /", "post_json", "publish a message that is given as JSON")
+        self.add_json::<JsonEvent<'_>>("POST /", "post_json", "publish a message from a JSON body")
             ["requestBody"] = json_object("`topic`, `message`, and the other fields of ntfy's API.");
         self.add_json::<JsonEvent<'_>>(
             "GET /{channel}/publish",
@@ -229,16 +229,16 @@ impl Builder {
             parameter(
                 "query",
                 "since",
-                "all, none, the id of a message, a time in Unix seconds, or an age such as 10m."
+                "Where to start: all, none, a message id, a Unix time in seconds, or a duration such as 10m."
             ),
-            parameter("query", "poll", "1 ends the stream after the messages that were published before."),
-            parameter("query", "scheduled", "1 includes the messages that are not due yet."),
+            parameter("query", "poll", "Set to 1 to return stored messages and then close the stream."),
+            parameter("query", "scheduled", "Set to 1 to include scheduled messages that are not yet due."),
         ]);
     }
 }
 
 fn success(schema: Value) -> Value {
-    json!({"200": {"description": "The request has succeeded.", "content": {JSON: {"schema": schema}}}})
+    json!({"200": {"description": "The request succeeded.", "content": {JSON: {"schema": schema}}}})
 }
 
 fn parameter(location: &str, name: &str, description: &str) -> Value {

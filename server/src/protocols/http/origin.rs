@@ -19,7 +19,7 @@ pub fn check(web: &WebConfig, request: &Request<'_>, allows_anonymous: bool) -> 
     // an IP literal.
     if allows_anonymous && !is_trusted_host(web, host) {
         let message = format!(
-            "this hub does not know the name {host:?}; start it with --base-url http://{host}, or log in"
+            "unrecognized host {host:?}; start the server with --base-url http://{host}, or log in"
         );
         return Err(HttpError::new(42100, message));
     }
@@ -34,10 +34,10 @@ pub fn check(web: &WebConfig, request: &Request<'_>, allows_anonymous: bool) -> 
         (None, Some("cross-site" | "same-site")) => "another site",
         // Browsers omit Fetch Metadata on plain HTTP, and send `Origin` with every method except
         // GET.
-        (None, None) if is_publish_path(request) && is_browser(request) => "a page that your browser does not name",
+        (None, None) if is_publish_path(request) && is_browser(request) => "an unidentified web page",
         _ => return Ok(()),
     };
-    let message = format!("requests from {source} need a login, or --allow-origin ORIGIN on the server");
+    let message = format!("requests from {source} require a login, or --allow-origin ORIGIN on the server");
     Err(HttpError::new(40301, message))
 }
 

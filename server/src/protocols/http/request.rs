@@ -44,7 +44,8 @@ impl<'a> Request<'a> {
         let values_of = |header| headers.iter().filter(move |(name, _)| *name == header).map(|(_, value)| *value);
 
         // RFC 9112, section 3.2.
-        let (host_count, is_http_10) = (values_of("host").count(), parts.version == Version::HTTP_10);
+        let host_count = values_of("host").count();
+        let is_http_10 = parts.version == Version::HTTP_10;
         if host_count > 1 || host_count == 0 && !is_http_10 {
             return Err(HttpError::new(40000, "send exactly one Host header"));
         }
@@ -53,7 +54,7 @@ impl<'a> Request<'a> {
         if codings.next().is_some_and(|coding| !coding.eq_ignore_ascii_case(b"chunked"))
             || codings.next().is_some()
         {
-            return Err(HttpError::new(40000, "the only Transfer-Encoding is chunked"));
+            return Err(HttpError::new(40000, "unsupported Transfer-Encoding; expected chunked"));
         }
         drop(codings);
 

@@ -122,7 +122,8 @@ pub fn decode_reply(bytes: &mut Vec<u8>) -> Option<Response> {
 fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     out.put_bytes(0, REPLY_HEADER_LEN);
-    let (mut status, mut retry_after_s) = (200, None);
+    let mut status = 200;
+    let mut retry_after_s = None;
     match outgoing {
         Outgoing::Ok(Some(fields), Reply::Schedule(reply)) => {
             let at = chrono::DateTime::parse_from_rfc3339(&reply.at).unwrap_or_default();
@@ -151,7 +152,8 @@ fn encode_reply(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
         }
         Outgoing::Error(_, rejection) | Outgoing::Closing(rejection, ..) => {
             let error = HttpError::from(*rejection);
-            (status, retry_after_s) = (error.status() as u16, error.retry_after_s);
+            status = error.status() as u16;
+            retry_after_s = error.retry_after_s;
             out.extend_from_slice(&error.to_json());
         }
         // Notices and other events are not replies to a request.
@@ -171,6 +173,6 @@ fn push_published(id: MessageId, at_ms: i64, fields: &str, out: &mut Vec<u8>) {
 }
 
 fn push_json(value: &impl Serialize, out: &mut Vec<u8>) {
-    serde_json::to_writer(&mut *out, value).expect("the keys of all maps in replies are strings");
+    serde_json::to_writer(&mut *out, value).expect("all map keys in replies are strings");
     out.push(b'\n');
 }

@@ -39,7 +39,8 @@ impl Session {
     pub(super) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
         let (parts, incoming) = request.into_parts();
         self.has_large_body = false;
-        let (mut body, mut should_close) = (Body::new(incoming, &self.client, &self.activity), true);
+        let mut body = Body::new(incoming, &self.client, &self.activity);
+        let mut should_close = true;
         let result = async {
             let request = Request::new(&parts)?;
             self.admit(&request).await?;
@@ -162,7 +163,7 @@ impl Session {
     /// Stores a file for the channel or user given in the query string, without publishing a
     /// message.
     async fn upload(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, HttpError> {
-        let usage = || ProtocolError::bad_argument("say what the file is for: ?for=CHANNEL or ?for=person:NAME");
+        let usage = || ProtocolError::bad_argument("missing or invalid recipient: expected ?for=CHANNEL or ?for=person:NAME");
         let Subject { kind, pattern } = request.query_parameter(&["for"]).ok_or_else(usage)?.parse()?;
         if kind == SubjectKind::Service {
             return Err(usage().into());
@@ -179,8 +180,9 @@ impl Session {
         request: &Request<'_>,
         source: &mut Body,
     ) -> Result<Response, HttpError> {
-        let (shared, body) = (self.shared.clone(), &self.read_body(source).await?);
-        let not_found = || HttpError::new(40401, "there is no such page");
+        let shared = self.shared.clone();
+        let body = &self.read_body(source).await?;
+        let not_found = || HttpError::new(40401, "page not found");
         let publication = match (request.method, path) {
             ("PUT" | "POST", []) => self.finish_draft(Draft::from_json(request, body)?).await?,
             ("POST", ["_matrix", "push", "v1", "notify"]) => {
@@ -236,7 +238,7 @@ impl Session {
                 self.run_command(command_spec(Op::Token), request, arguments.as_bytes()).await
             }
             (_, [name]) => self.run_command(commands::find(name)?, request, body).await,
-            _ => Err(HttpError::new(40401, "there is no such page")),
+            _ => Err(HttpError::new(40401, "page not found")),
         }
     }
 
@@ -255,7 +257,7 @@ impl Session {
                 let found =
                     shared.websocket_protocols.iter().find(|(name, _)| path.first().is_none_or(|path| path == name));
                 let (name, factory) = found.ok_or_else(|| {
-                    HttpError::new(40401, "there is no such WebSocket; a channel's is at /CHANNEL/ws")
+                    HttpError::new(40401, "unknown WebSocket endpoint; subscribe to a channel at /CHANNEL/ws")
                 })?;
                 let response = upgrade(request, Some(name))?;
                 self.switch_protocol(true, |Session { client, .. }, turn| {
@@ -284,10 +286,10 @@ impl Session {
             }
             ["file", name] => {
                 let files =
-                    shared.files.clone().ok_or_else(|| HttpError::new(40401, "this server keeps no files"))?;
+                    shared.files.clone().ok_or_else(|| HttpError::new(40401, "attachments are disabled on this server"))?;
                 server.admit_public(&self.client, Now::read().instant)?;
                 let file = self.wait_for(files.find((*name).to_owned(), self.client.tenant().id)).await?;
-                let file = file.ok_or_else(|| HttpError::new(40401, "there is no such file"))?;
+                let file = file.ok_or_else(|| HttpError::new(40401, "file not found"))?;
                 files::download(files, name, file, request, self)?
             }
             [topics, "auth"] => {
@@ -355,7 +357,7 @@ impl Session {
         self.run_turn(|Session { shared, caller, .. }, turn| {
             match operations::run(Call { server: &shared.server, caller, command: &command, turn })? {
                 Outcome::Reply(Reply::Stats(stats)) => Ok(*stats),
-                _ => Err(HttpError::new(50001, "the counters are not available")),
+                _ => Err(HttpError::new(50001, "statistics are unavailable")),
             }
         })
         .await
@@ -370,7 +372,7 @@ impl Session {
             let rendering = BlockingTask::start(&server.templates, &self.client, move || job.render())?;
             wait_until(&self.client, || !self.client.is_waiting()).await;
             let rendered =
-                rendering.take().ok_or_else(|| HttpError::new(50001, "the template was not rendered"))?;
+                rendering.take().ok_or_else(|| HttpError::new(50001, "template rendering failed"))?;
             draft.set_rendered(rendered?);
         }
         draft.finish()
@@ -391,7 +393,7 @@ impl Session {
             if due.as_ref().is_some_and(|due| due.at_ms >= Now::read().unix_ms + RETENTION_MS) {
                 return Err(HttpError::new(
                     40015,
-                    "the file would expire before the message is published; files last 7 days",
+                    "the attachment would expire before the message is published; attachments expire after 7 days",
                 ));
             }
             let grant = self.shared.server.authorize_publish(&self.caller, &channel, Now::read())?;
@@ -493,7 +495,7 @@ impl Session {
 const WELCOME: &str = "This is a Hubbub hub.\n\n  \
     curl -d 'disk full' HOST/ops      publish to the channel ops\n  \
     curl -N HOST/ops/json             receive its messages, also as sse, raw and ws\n  \
-    curl HOST/v1/channels             any command; /openapi.json lists them\n\nIts name is ";
+    curl HOST/v1/channels             run a command; see /openapi.json\n\nName: ";
 
 fn command_spec(op: Op) -> &'static CommandSpec {
     COMMANDS.iter().find(|spec| spec.op == op).expect("every command is in the table")

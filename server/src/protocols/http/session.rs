@@ -118,7 +118,7 @@ impl Session {
     /// Fails with 503 if the hub has closed the client. A closed client no longer receives
     /// permission updates.
     pub fn require_open(&self) -> Result<(), HttpError> {
-        self.client.outbox.is_open().then_some(()).ok_or_else(closed_error)
+        if self.client.outbox.is_open() { Ok(()) } else { Err(closed_error()) }
     }
 
     /// Runs `work` in a turn and waits until the output it queued for other clients has been
@@ -135,7 +135,8 @@ impl Session {
         self.require_open()?;
         self.caller.refresh();
 
-        let (writer, mut turn) = (self.writer.clone(), TurnContext::new(Now::read()));
+        let writer = self.writer.clone();
+        let mut turn = TurnContext::new(Now::read());
         turn.start_timing();
         let ((result, should_yield, has_output), flush) = writer.run_turn(turn, |turn| {
             let result = work(self, turn);
@@ -167,7 +168,8 @@ impl Session {
         id: Option<&str>,
         start: impl FnOnce(&Server, &mut Caller, &mut TurnContext) -> Result<Outcome, ProtocolError>,
     ) -> Result<Response, HttpError> {
-        let (client, mut command_slot) = (self.client.clone(), CommandSlot::default());
+        let client = self.client.clone();
+        let mut command_slot = CommandSlot::default();
         self.run_turn(|Session { shared, caller, .. }, turn| {
             let outcome = start(&shared.server, caller, turn)?;
             command_slot.handle_outcome(&client, id, outcome, &shared.server, turn);
@@ -368,7 +370,10 @@ impl Session {
     ) -> Result<(), HttpError> {
         self.caller.refresh();
         match result {
-            Ok(()) => (self.credentials, self.acl_version) = (Some(credentials), server.access.acl_version(None)),
+            Ok(()) => {
+                self.credentials = Some(credentials);
+                self.acl_version = server.access.acl_version(None);
+            }
             // A hub without accounts ignores invalid credentials.
             Err(_) if !server.access.has_accounts() => {}
             Err(rejection) => {
@@ -381,5 +386,5 @@ impl Session {
 }
 
 fn closed_error() -> HttpError {
-    HttpError::new(50301, "the hub has closed this connection; send the request again")
+    HttpError::new(50301, "connection closed by the hub; retry the request")
 }

@@ -115,7 +115,8 @@ impl SharedSocket {
     /// of bytes buffered, or `None` if the caller must write them.
     fn coalesce(&self, slices: &[IoSlice<'_>]) -> Option<usize> {
         let is_pipelined = self.activity.lock().requests_since_read > 1;
-        let (mut coalesced, length) = (self.coalesced.lock(), slices.iter().map(|slice| slice.len()).sum());
+        let mut coalesced = self.coalesced.lock();
+        let length = slices.iter().map(|slice| slice.len()).sum();
         if !is_pipelined && coalesced.bytes.is_empty() || coalesced.bytes.len() + length > MAX_COALESCED {
             return None;
         }

@@ -89,7 +89,7 @@ fn accepts_gzip(codings: &str) -> bool {
 async fn compressed(index: usize) -> &'static [u8] {
     let compress = move || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        encoder.write_all(FILES[index].1).and_then(|()| encoder.finish()).expect("a Vec accepts all writes")
+        encoder.write_all(FILES[index].1).and_then(|()| encoder.finish()).expect("writing to a Vec cannot fail")
     };
     match COMPRESSED[index].get() {
         Some(bytes) => bytes,

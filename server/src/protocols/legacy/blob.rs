@@ -191,7 +191,7 @@ fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolErr
 }
 
 fn too_large(max: usize) -> ProtocolError {
-    ProtocolError::new(Code::TooLarge, format!("a request may have at most {max} bytes"))
+    ProtocolError::new(Code::TooLarge, format!("request exceeds the limit of {max} bytes"))
 }
 
 impl Protocol for BlobConnection {
@@ -243,7 +243,7 @@ impl Protocol for BlobConnection {
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        self.close(CloseReason::ByClient("no request came in time"), turn);
+        self.close(CloseReason::ByClient("timed out waiting for a request"), turn);
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
@@ -251,7 +251,7 @@ impl Protocol for BlobConnection {
             if unread.starts_with(b"{") && detect_framing(unread).is_none() {
                 self.client.set_format(&BARE);
             }
-            self.reject(&ProtocolError::bad_argument("the request has no end"), "request cut off", turn);
+            self.reject(&ProtocolError::bad_argument("incomplete request"), "incomplete request", turn);
         }
     }
 }
@@ -263,7 +263,7 @@ fn push_framed(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
     if !push_json(outgoing, out) {
         return out.truncate(start);
     }
-    let length = u32::try_from(out.len() - start - LENGTH_PREFIX_BYTES).expect("no answer has 4 GiB");
+    let length = u32::try_from(out.len() - start - LENGTH_PREFIX_BYTES).expect("responses are smaller than 4 GiB");
     out[start..start + LENGTH_PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
 }
 
@@ -304,7 +304,9 @@ mod tests {
     #[test]
     fn framing_is_detected_from_first_bytes() {
         let framed = [&b"\x0e\0\0\0"[..], b"\x0e", b"{\0\0\0", b"{\0", b"{\x01\0\0"];
-        framed.iter().for_each(|head| assert_eq!(detect_framing(head), Some(State::Framed), "{head:?}"));
+        for head in framed {
+            assert_eq!(detect_framing(head), Some(State::Framed), "{head:?}");
+        }
         for head in [&b"{\"fa"[..], b"{}", b"{ }\n"] {
             assert!(matches!(detect_framing(head), Some(State::Bare(_))), "{head:?}");
         }

@@ -88,7 +88,7 @@ impl PersistentConnection {
         self.server.hub.flush_counters(turn);
         let parsed = match simdutf8::basic::from_utf8(frame) {
             Ok(text) => Message::parse(text, self.dialect),
-            Err(_) => Err(ProtocolError::new(Code::NotUtf8, "messages are UTF-8, and this one is not")),
+            Err(_) => Err(ProtocolError::new(Code::NotUtf8, "message is not valid UTF-8")),
         };
         match parsed {
             Ok(message) => self.handle_message(&message, turn),
@@ -122,7 +122,7 @@ impl PersistentConnection {
             }
             SHUTDOWN => self.handle_shutdown(message, response_type, turn),
             "" => {
-                let message = format!("there is no request {}", truncate_name(&message.type_name));
+                let message = format!("unknown request {}", truncate_name(&message.type_name));
                 self.reject(&ProtocolError::new(Code::NoSuchService, message), turn);
             }
             service => {
@@ -147,7 +147,7 @@ impl PersistentConnection {
         if self.server.hub.is_draining() || self.server.drain_timeout().is_some() {
             let description = "Shutting down, not accepting connections.";
             self.send_legacy_error(status_code(Code::BadArgument), description, turn);
-            return self.close(CloseReason::ByClient("opened while the server stops"), turn);
+            return self.close(CloseReason::ByClient("open request during shutdown"), turn);
         }
         self.state = State::Open;
         self.client.set_close_frame(self.close_frame(message));
@@ -183,7 +183,7 @@ impl PersistentConnection {
             audit::login_failed(&self.client, "token", None, &error);
             return self.reject(&error, turn);
         }
-        log::info!(by = self.client.name().as_str(), addr:% = self.client.addr; "shutdown asked for");
+        log::info!(by = self.client.name().as_str(), addr:% = self.client.addr; "shutdown requested");
         self.send_response(response_type, "null", turn);
         server.request_drain(DEFAULT_DRAIN_TIMEOUT);
     }
@@ -247,7 +247,7 @@ impl Protocol for PersistentConnection {
                 }
                 Decoded::Fatal(error) => {
                     self.reject(&error, turn);
-                    self.close(CloseReason::ByClient("a frame was too long"), turn);
+                    self.close(CloseReason::ByClient("frame too large"), turn);
                 }
             }
         }
@@ -286,13 +286,13 @@ impl Protocol for PersistentConnection {
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        let message = format!("nothing was said for {} s", self.timeout().as_secs());
+        let message = format!("no data received for {} s", self.timeout().as_secs());
         self.close(CloseReason::Error(ProtocolError::new(Code::Timeout, message)), turn);
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
         if !unread.is_empty() && self.state != State::Closed {
-            let message = "the last frame is incomplete, so it was not run";
+            let message = "the last frame is incomplete and was not executed";
             self.reject(&ProtocolError::new(Code::BadCommand, message), turn);
         }
     }

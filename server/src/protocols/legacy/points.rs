@@ -29,8 +29,8 @@ pub fn serve(server: &Server, client: &Arc<Client>, turn: &mut TurnContext) -> B
     let reason = match server.request(client, &request, turn) {
         Ok(()) => "answered",
         Err(cause) => {
-            log::debug!(error = cause.message.as_ref(); "no points for a client of the points system");
-            "no points to send"
+            log::debug!(error = cause.message.as_ref(); "points request failed");
+            "points request failed"
         }
     };
     server.hub.close(client, CloseReason::ByClient(reason), turn);

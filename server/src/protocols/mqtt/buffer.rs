@@ -212,14 +212,15 @@ impl WriteBuffer {
             std::mem::take(&mut state.writes)
         };
 
-        let (mut transactions, mut rows) = (VecDeque::<Vec<SessionWrite>>::new(), MAX_ROWS_PER_TRANSACTION);
+        let mut transactions = VecDeque::<Vec<SessionWrite>>::new();
+        let mut rows = MAX_ROWS_PER_TRANSACTION;
         for write in writes {
             if rows >= MAX_ROWS_PER_TRANSACTION {
                 transactions.push_back(Vec::new());
                 rows = 0;
             }
             rows += write.rows();
-            transactions.back_mut().expect("a transaction was begun").push(write);
+            transactions.back_mut().expect("the first write starts a transaction").push(write);
         }
         transactions
     }

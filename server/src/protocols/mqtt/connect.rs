@@ -82,11 +82,11 @@ impl Handshake {
         ensure(
             !has_method,
             reason::BAD_AUTHENTICATION_METHOD,
-            "log in with a password, a token or a certificate",
+            "enhanced authentication is not supported; use a password, a token or a certificate",
         )?;
         let is_valid_id =
             !connect.client_id.is_empty() || self.wire.is_v5 || connect.clean_start && version != Version::V31;
-        ensure(is_valid_id, reason::BAD_CLIENT_ID, "MQTT 3.1 and persistent sessions need a client id")?;
+        ensure(is_valid_id, reason::BAD_CLIENT_ID, "MQTT 3.1 and persistent sessions require a client ID")?;
         if self.pending_login.is_none() {
             self.pending_login =
                 server.authenticate(client, connect.user, &String::from_utf8_lossy(connect.password), turn)?;
@@ -108,7 +108,8 @@ impl Handshake {
         caller: &Caller,
         turn: &mut TurnContext,
     ) -> Result<Option<OpenedSession>, MqttError> {
-        let (client, number) = (self.client.clone(), |id| connect.properties.number(id));
+        let client = self.client.clone();
+        let number = |id| connect.properties.number(id);
         let will = connect.will.as_ref().map(Self::convert_will).transpose()?;
         // Many libraries set a will automatically, so an unauthorized will is dropped instead of
         // rejecting the client.
@@ -176,8 +177,8 @@ impl Handshake {
     fn convert_will(will: &ApplicationMessage<'_>) -> Result<Box<Will>, MqttError> {
         validate_topic(will.topic)?;
         let channel = TOPICS.valid_channel(will.topic)?.into_owned();
-        let (delay_s, expiry_s) =
-            (will.properties.number(WILL_DELAY).unwrap_or(0), will.properties.number(MESSAGE_EXPIRY));
+        let delay_s = will.properties.number(WILL_DELAY).unwrap_or(0);
+        let expiry_s = will.properties.number(MESSAGE_EXPIRY);
         Ok(Box::new(Will { channel, message: message::to_hub_message(will, None)?.into_owned(), delay_s, expiry_s }))
     }
 }
@@ -220,6 +221,6 @@ impl Protocol for Handshake {
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        self.mqtt.server.hub.close(&self.client, CloseReason::ByClient("no CONNECT came"), turn);
+        self.mqtt.server.hub.close(&self.client, CloseReason::ByClient("timed out waiting for CONNECT"), turn);
     }
 }

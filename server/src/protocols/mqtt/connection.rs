@@ -222,7 +222,7 @@ impl Connection {
     fn handle_packet(&mut self, packet: Packet<'_>, turn: &mut TurnContext) -> Result<(), MqttError> {
         let response = match packet {
             Packet::Connect(_) | Packet::Publish(..) => {
-                return ensure(false, PROTOCOL_ERROR, "CONNECT may come only once")
+                return ensure(false, PROTOCOL_ERROR, "CONNECT may be sent only once")
             }
             Packet::Ping => Response::PingResp,
             Packet::Ack(PUBREL, packet_id, _) => {
@@ -236,7 +236,7 @@ impl Connection {
                 ensure(
                     is_expected,
                     PROTOCOL_ERROR,
-                    "the acknowledgement does not fit the QoS of its message",
+                    "the acknowledgment does not match the QoS of its message",
                 )?;
                 if kind != PUBREC || code >= UNSPECIFIED {
                     return Ok(());
@@ -267,7 +267,8 @@ impl Connection {
                     "only CONNECT can make a session persistent",
                 )?;
                 state.will.take_if(|_| code == SUCCESS);
-                (state.expiry_s, self.is_closing) = (expiry_s, true);
+                state.expiry_s = expiry_s;
+                self.is_closing = true;
                 return Ok(());
             }
         };
@@ -289,7 +290,9 @@ impl Connection {
             } else {
                 self.unsubscribe(&filter.text, turn)
             };
-            request.codes.extend((is_subscribe || self.wire.is_v5).then_some(code));
+            if is_subscribe || self.wire.is_v5 {
+                request.codes.push(code);
+            }
             turn.record_command();
             if turn.should_yield() && request.filters.len() > 0 {
                 self.filter_request = Some(request);
@@ -346,7 +349,9 @@ impl Connection {
 
     /// Records a change for the database if the session is persistent.
     fn record_change(&mut self, change: impl FnOnce() -> Change) {
-        self.changes.extend(self.session.fence.map(|_| change()));
+        if self.session.fence.is_some() {
+            self.changes.push(change());
+        }
     }
 
     /// Submits the recorded changes to the write buffer. Responses are withheld until they are
@@ -381,7 +386,9 @@ impl Connection {
         if self.reads_left.is_some() {
             return Ok(());
         }
-        let (wire, mut packets, mut must_disconnect) = (self.wire, Vec::new(), false);
+        let wire = self.wire;
+        let mut packets = Vec::new();
+        let mut must_disconnect = false;
         for response in std::mem::take(&mut self.responses) {
             match response {
                 Response::Accepted(kind, packet_id, _, receipt) if receipt.failure().is_some() => {
@@ -484,7 +491,8 @@ impl Protocol for Connection {
             let mut close_frame = Vec::new();
             self.wire.push_framed(&mut close_frame, |out| self.wire.push_disconnect(error.0, &error.1, &[], out));
             close(&self.mqtt, &self.client, error, close_frame, turn);
-            (self.is_closing, self.reads_left) = (true, None);
+            self.is_closing = true;
+            self.reads_left = None;
         }
         input.unread().len() - unread.len()
     }
@@ -519,7 +527,7 @@ impl Protocol for Connection {
         }
         let error = ProtocolError::new(
             Code::Timeout,
-            format!("nothing came within the keep-alive of {} s", self.keep_alive_s),
+            format!("no packet received within the keep-alive interval of {} s", self.keep_alive_s),
         );
         self.mqtt.server.hub.close(&self.client, CloseReason::Error(error), turn);
     }

@@ -49,7 +49,7 @@ impl TopicFilter {
     pub fn parse(&self) -> Result<ParsedFilter, ProtocolError> {
         let (group, levels) = split_share(&self.text);
         if !is_well_formed(&self.text) || group.is_some_and(|group| group.len() > 255 || self.has_option(NO_LOCAL)) {
-            let message = format!("{}: filters are like a/+/c, a/# and $share/GROUP/a", quote(&self.text));
+            let message = format!("invalid filter {}: expected a form such as a/+/c, a/# or $share/GROUP/a", quote(&self.text));
             return Err(ProtocolError::new(Code::BadChannel, message));
         }
         let pattern = TOPICS.pattern(levels)?;

@@ -112,7 +112,8 @@ pub struct StoredSubscription {
 
 impl StoredSubscription {
     pub fn new(row: sessions::Subscription) -> StoredSubscription {
-        let (filter, mut routes) = (TopicFilter::from(row), Vec::new());
+        let filter = TopicFilter::from(row);
+        let mut routes = Vec::new();
         if let Some(Ok(ParsedFilter { group, pattern, parent })) = (filter.qos() > 0).then(|| filter.parse()) {
             let route =
                 |pattern| Arc::new(StoredRoute { filter: filter.clone(), pattern, group: group.clone() });
@@ -260,7 +261,9 @@ impl SessionIndex {
             if let Some((holder, count)) = old.holder.as_ref().and_then(|holder| self.holders.remove_entry(holder)) {
                 self.holders.extend((count > 1).then(|| (holder, count - 1)));
             }
-            old.targets().into_iter().for_each(|target| self.remove_target(&target));
+            for target in old.targets() {
+                self.remove_target(&target);
+            }
         }
 
         if let Some(new) = new {
@@ -269,7 +272,9 @@ impl SessionIndex {
             if let Some(holder) = &new.holder {
                 *self.holders.entry(holder.clone()).or_default() += 1;
             }
-            new.targets().into_iter().for_each(|target| self.add_target(target));
+            for target in new.targets() {
+                self.add_target(target);
+            }
             self.sessions.insert(key, new);
         }
         old
@@ -285,11 +290,15 @@ impl SessionIndex {
         let mut subscriptions = session.subscriptions.write();
         for old in numbers.iter().filter_map(|number| subscriptions.remove(number)) {
             self.usage.remove(session.owner, old.bytes());
-            old.targets(session).for_each(|target| self.remove_target(&target));
+            for target in old.targets(session) {
+                self.remove_target(&target);
+            }
         }
         for new in new {
             self.usage.add(session.owner, new.bytes());
-            new.targets(session).for_each(|target| self.add_target(target));
+            for target in new.targets(session) {
+                self.add_target(target);
+            }
             subscriptions.insert(new.filter.number, new);
         }
     }

@@ -45,7 +45,8 @@ pub fn to_hub_message<'a>(incoming: &read::ApplicationMessage<'a>, now_ms: Optio
             });
         }
     }
-    let (mut headers, mut reply) = (HeadersBuilder::default(), None);
+    let mut headers = HeadersBuilder::default();
+    let mut reply = None;
     headers.reserve(CONTENT_TYPE_HEADER);
     headers.set(QOS_HEADER, itoa::Buffer::new().format(incoming.qos));
     if incoming.retain {
@@ -64,9 +65,9 @@ pub fn to_hub_message<'a>(incoming: &read::ApplicationMessage<'a>, now_ms: Optio
         }
     }
     let mut message = Message::from_bytes(incoming.payload, headers.headers, reply);
-    now_ms
-        .into_iter()
-        .for_each(|now_ms| set_expiry(&mut message, incoming.properties.number(MESSAGE_EXPIRY), now_ms));
+    if let Some(now_ms) = now_ms {
+        set_expiry(&mut message, incoming.properties.number(MESSAGE_EXPIRY), now_ms);
+    }
     Ok(message)
 }
 

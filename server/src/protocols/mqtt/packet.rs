@@ -77,7 +77,11 @@ impl From<ProtocolError> for MqttError {
 /// Returns an [`MqttError`] unless `condition` is true.
 #[inline]
 pub fn ensure(condition: bool, reason: u8, message: &'static str) -> Result<(), MqttError> {
-    condition.then_some(()).ok_or(MqttError(reason, Cow::Borrowed(message)))
+    if condition {
+        Ok(())
+    } else {
+        Err(MqttError(reason, Cow::Borrowed(message)))
+    }
 }
 
 /// Maps a hub error code to an MQTT reason code.

@@ -173,7 +173,8 @@ impl OutboundQueue {
         }
         let entry = &mut self.entries[self.in_flight];
         self.in_flight += 1;
-        (entry.delivery.packet_id, entry.delivery.is_dup) = (packet_id, previous_id > 0);
+        entry.delivery.packet_id = packet_id;
+        entry.delivery.is_dup = previous_id > 0;
         Some(entry)
     }
 
@@ -189,7 +190,8 @@ impl OutboundQueue {
             (PUBREC, 2, _) if code < reason::UNSPECIFIED => {
                 let entry = &mut self.entries[at];
                 self.bytes -= entry.bytes();
-                (entry.is_released, entry.message) = (true, None);
+                entry.is_released = true;
+                entry.message = None;
                 Some(AckOutcome::Released(entry))
             }
             (PUBACK, 1, _) | (PUBREC, 2, _) | (PUBCOMP, 2, true) => self.remove(at).map(AckOutcome::Done),
@@ -203,7 +205,8 @@ impl OutboundQueue {
 
     fn remove(&mut self, at: usize) -> Option<QueueEntry> {
         let entry = self.entries.remove(at)?;
-        (self.in_flight, self.bytes) = (self.in_flight - 1, self.bytes - entry.bytes());
+        self.in_flight -= 1;
+        self.bytes -= entry.bytes();
         if self.entries.is_empty() {
             self.entries.shrink_to(16);
         }
@@ -238,7 +241,7 @@ mod tests {
                 queue.last_packet_id = u16::MAX - 1;
                 let entry = QueueEntry::new((MessageId::default(), n), Delivery { qos, ..Delivery::default() });
                 queue.push(entry.with_message("a", &Item::new(Payload::Text("x"))));
-                let sent = queue.send_next().expect("one waits");
+                let sent = queue.send_next().expect("an entry was just pushed");
                 prop_assert!(sent.id.1 == n && sent.delivery.packet_id > 0 && unacked.insert(sent.delivery.packet_id, n).is_none());
                 if let Some(AckOutcome::Done(entry)) = queue.ack(kind, packet_id, 0) {
                     prop_assert_eq!(unacked.remove(&packet_id), Some(entry.id.1));
@@ -246,7 +249,9 @@ mod tests {
                 }
             }
             for packet_id in unacked.into_keys() {
-                [PUBACK, PUBREC, PUBCOMP].into_iter().for_each(|kind| drop(queue.ack(kind, packet_id, 0)));
+                for kind in [PUBACK, PUBREC, PUBCOMP] {
+                    queue.ack(kind, packet_id, 0);
+                }
             }
             prop_assert_eq!((queue.in_flight(), queue.bytes(), queue.has_unsent()), (0, 0, false));
         }

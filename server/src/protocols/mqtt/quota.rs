@@ -45,7 +45,7 @@ impl Usage {
     /// share of it.
     pub fn check(&self, owner: Tenant, bytes: usize, capacity: usize, resource: &str) -> Result<(), ProtocolError> {
         if self.total + bytes > capacity || !memory::may_hold(bytes) {
-            return Err(ProtocolError::new(Code::TooMany, format!("there is no room for more {resource}")));
+            return Err(ProtocolError::new(Code::TooMany, format!("no capacity for more {resource}")));
         }
         if !owner.may_hold(self.held(owner) + bytes, self.total, capacity) {
             return Err(quota::exceeded(resource));

@@ -136,7 +136,7 @@ pub fn decode(bytes: &[u8], version: Version, max_len: usize) -> Result<Option<(
     let Some(rest) = reader.rest.get(..length) else { return Ok(None) };
     reader.rest = rest;
     let packet = if kind & 0xf0 == PUBLISH { reader.publish(kind)? } else { reader.control_packet(kind)? };
-    ensure(reader.rest.is_empty(), MALFORMED, "a packet must end after its last field")?;
+    ensure(reader.rest.is_empty(), MALFORMED, "unexpected bytes after the last field of a packet")?;
     Ok(Some((packet, total)))
 }
 
@@ -144,7 +144,7 @@ pub fn decode(bytes: &[u8], version: Version, max_len: usize) -> Result<Option<(
 #[inline]
 pub fn validate_topic(topic: &str) -> Result<()> {
     let is_valid = !topic.is_empty() && topic.chars().all(|c| c != '+' && c != '#' && is_printable(c));
-    ensure(is_valid, MALFORMED, "a message needs a topic without wildcards and control characters")
+    ensure(is_valid, MALFORMED, "a topic must be non-empty, without wildcards or control characters")
 }
 
 struct Reader<'a> {
@@ -161,9 +161,10 @@ impl<'a> Reader<'a> {
     #[inline]
     fn publish(&mut self, flags: u8) -> Result<Packet<'a>> {
         let (qos, retain) = (flags >> 1 & 3, flags & 1 != 0);
-        ensure(qos < 3, MALFORMED, "QoS is 0, 1 or 2")?;
+        ensure(qos < 3, MALFORMED, "QoS must be 0, 1 or 2")?;
         ensure(qos > 0 || flags & DUP == 0, MALFORMED, "a message with QoS 0 must not have the DUP flag")?;
-        let (topic, packet_id) = (self.read_utf8()?, if qos > 0 { self.read_packet_id()? } else { 0 });
+        let topic = self.read_utf8()?;
+        let packet_id = if qos > 0 { self.read_packet_id()? } else { 0 };
         let properties = self.message_properties(TOPIC_ALIAS)?;
         Ok(Packet::Publish(
             ApplicationMessage { topic, qos, retain, properties, payload: std::mem::take(&mut self.rest) },
@@ -180,34 +181,36 @@ impl<'a> Reader<'a> {
         Ok(match kind {
             CONNECT => Packet::Connect(self.connect()?.into()),
             PUBACK | PUBREC | PUBREL | PUBCOMP => {
-                let (packet_id, (code, _)) = (self.read_packet_id()?, self.reason(&[REASON_STRING])?);
+                let packet_id = self.read_packet_id()?;
+                let (code, _) = self.reason(&[REASON_STRING])?;
                 let codes = if matches!(kind, PUBACK | PUBREC) { PUBACK_CODES } else { PUBREL_CODES };
                 ensure(
                     codes.contains(&code),
                     PROTOCOL_ERROR,
-                    "the reason code does not belong in this packet",
+                    "invalid reason code for this packet type",
                 )?;
                 Packet::Ack(kind, packet_id, code)
             }
             SUBSCRIBE => {
-                let (packet_id, id) =
-                    (self.read_subscribe_packet_id()?, self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID));
+                let packet_id = self.read_subscribe_packet_id()?;
+                let id = self.properties(&[SUBSCRIPTION_ID])?.number(SUBSCRIPTION_ID);
                 let filters = self.filters(|reader| {
                     let (filter, options) = (reader.filter()?, reader.read_u8()?);
                     let is_valid = options & 3 < 3 && options < if reader.is_v5() { 0x30 } else { 3 };
-                    ensure(is_valid, MALFORMED, "the options of a filter are not valid")?;
+                    ensure(is_valid, MALFORMED, "invalid subscription options")?;
                     let is_valid = options & NO_LOCAL == 0 || filter::split_share(filter).0.is_none();
                     ensure(
                         is_valid,
                         PROTOCOL_ERROR,
-                        "a shared subscription must not have the option No Local",
+                        "a shared subscription must not set No Local",
                     )?;
                     Ok((filter, options))
                 })?;
                 Packet::Subscribe(packet_id, id.unwrap_or(0), filters)
             }
             UNSUBSCRIBE => {
-                let (packet_id, _) = (self.read_subscribe_packet_id()?, self.properties(&[])?);
+                let packet_id = self.read_subscribe_packet_id()?;
+                self.properties(&[])?;
                 Packet::Unsubscribe(packet_id, self.filters(Reader::filter)?)
             }
             PINGREQ => Packet::Ping,
@@ -219,7 +222,7 @@ impl<'a> Reader<'a> {
                 // Either clients may not send this packet type, or its flags are invalid.
                 let is_client_packet = matches!(kind >> 4, 1 | 3..=8 | 10 | 12 | 14);
                 let reason = if is_client_packet { MALFORMED } else { PROTOCOL_ERROR };
-                return Err(MqttError(reason, format!("no packet of a client begins with {kind:#04x}").into()));
+                return Err(MqttError(reason, format!("invalid packet type or flags {kind:#04x}").into()));
             }
         })
     }
@@ -227,13 +230,14 @@ impl<'a> Reader<'a> {
     fn connect(&mut self) -> Result<Connect<'a>> {
         let (name, level) = (self.read_binary()?, self.read_u8()?);
         let is_supported = matches!((name, level), (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84 | 5));
-        ensure(is_supported, UNSUPPORTED_VERSION, "this server speaks MQTT 3.1, 3.1.1 and 5")?;
+        ensure(is_supported, UNSUPPORTED_VERSION, "unsupported protocol version: expected MQTT 3.1, 3.1.1 or 5")?;
         let (flags, keep_alive_s) = (self.read_u8()?, self.read_u16()?);
-        let (flag, qos) = (|bit: u8| flags & 1 << bit != 0, flags >> 3 & 3);
+        let flag = |bit: u8| flags & 1 << bit != 0;
+        let qos = flags >> 3 & 3;
         ensure(
             !flag(0) && qos < 3 && (flag(2) || qos == 0 && !flag(5)),
             MALFORMED,
-            "the flags of CONNECT are not valid",
+            "invalid CONNECT flags",
         )?;
         let properties = self.properties(&[
             SESSION_EXPIRY,
@@ -248,10 +252,11 @@ impl<'a> Reader<'a> {
         ensure(
             properties.contains(AUTHENTICATION_METHOD) || !properties.contains(AUTHENTICATION_DATA),
             PROTOCOL_ERROR,
-            "authentication data needs an authentication method",
+            "authentication data requires an authentication method",
         )?;
-        ensure(self.is_v5() || flag(7) || !flag(6), MALFORMED, "before MQTT 5, a password needs a user name")?;
-        let (client_id, mut will) = (self.read_string()?, None);
+        ensure(self.is_v5() || flag(7) || !flag(6), MALFORMED, "before MQTT 5, a password requires a user name")?;
+        let client_id = self.read_string()?;
+        let mut will = None;
         if flag(2) {
             let (properties, topic, payload) = (self.message_properties(WILL_DELAY)?, self.read_utf8()?, self.read_binary()?);
             will = Some(ApplicationMessage { topic, qos, retain: flag(5), properties, payload });
@@ -273,8 +278,8 @@ impl<'a> Reader<'a> {
 
     fn filter(&mut self) -> Result<&'a str> {
         let text = self.read_string()?;
-        ensure(text.chars().all(is_printable), MALFORMED, "a filter must not have control characters")?;
-        ensure(filter::is_well_formed(text), MALFORMED, "filters are like a/+/c, a/# and $share/GROUP/a")?;
+        ensure(text.chars().all(is_printable), MALFORMED, "a filter must not contain control characters")?;
+        ensure(filter::is_well_formed(text), MALFORMED, "invalid filter: expected a form such as a/+/c, a/# or $share/GROUP/a")?;
         Ok(text)
     }
 
@@ -311,16 +316,16 @@ impl<'a> Reader<'a> {
     #[inline]
     fn properties(&mut self, allowed: &[u8]) -> Result<Properties<'a>> {
         let length = if self.is_v5() { self.read_varint()? } else { 0 };
-        let (mut reader, mut properties) =
-            (Reader { rest: self.take(length as usize)?, version: Version::V5 }, Properties::default());
+        let mut reader = Reader { rest: self.take(length as usize)?, version: Version::V5 };
+        let mut properties = Properties::default();
         while !reader.rest.is_empty() {
             let id = reader.read_u8()?;
             ensure(
                 id == USER_PROPERTY || allowed.contains(&id),
                 MALFORMED,
-                "a property does not belong in this packet",
+                "property not allowed in this packet type",
             )?;
-            ensure(id == USER_PROPERTY || !properties.contains(id), PROTOCOL_ERROR, "a property may come only once")?;
+            ensure(id == USER_PROPERTY || !properties.contains(id), PROTOCOL_ERROR, "a property may appear only once")?;
             ensure(properties.0.len() < MAX_PROPERTIES, TOO_LARGE, "a packet may have at most 256 properties")?;
             properties.0.push((id, reader.value(id)?));
         }
@@ -333,7 +338,7 @@ impl<'a> Reader<'a> {
             RESPONSE_TOPIC => {
                 let topic = self.read_string()?;
                 let is_valid = !topic.is_empty() && !topic.contains(['+', '#']);
-                ensure(is_valid, PROTOCOL_ERROR, "a response topic must be a topic without wildcards")?;
+                ensure(is_valid, PROTOCOL_ERROR, "a response topic must be non-empty, without wildcards")?;
                 return Ok(Value::Text(topic));
             }
             CONTENT_TYPE | REASON_STRING | SERVER_REFERENCE | AUTHENTICATION_METHOD => {
@@ -349,7 +354,7 @@ impl<'a> Reader<'a> {
             MAXIMUM_PACKET_SIZE => (self.read_u32()?, 1..=u32::MAX),
             _ => (self.read_u32()?, 0..=u32::MAX),
         };
-        ensure(range.contains(&number), PROTOCOL_ERROR, "a property has a value that it may not have")?;
+        ensure(range.contains(&number), PROTOCOL_ERROR, "property value out of range")?;
         Ok(Value::Number(number))
     }
 
@@ -357,7 +362,7 @@ impl<'a> Reader<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8]> {
         self.rest
             .split_off(..length)
-            .ok_or_else(|| MqttError(MALFORMED, "a packet ends in the middle of a field".into()))
+            .ok_or_else(|| MqttError(MALFORMED, "packet ends in the middle of a field".into()))
     }
 
     #[inline]
@@ -376,7 +381,7 @@ impl<'a> Reader<'a> {
 
     fn read_packet_id(&mut self) -> Result<u16> {
         let id = self.read_u16()?;
-        ensure(id > 0, PROTOCOL_ERROR, "a packet id must not be 0").map(|()| id)
+        ensure(id > 0, PROTOCOL_ERROR, "a packet ID must not be 0").map(|()| id)
     }
 
     /// Reads the packet ID of a `SUBSCRIBE` or `UNSUBSCRIBE`. As in Mosquitto, an ID of 0 makes
@@ -396,12 +401,12 @@ impl<'a> Reader<'a> {
                 ensure(
                     is_shortest || !self.is_v5(),
                     MALFORMED,
-                    "a length must have as few bytes as possible",
+                    "a length must use the shortest encoding",
                 )?;
                 return Ok(number);
             }
         }
-        Err(MqttError(MALFORMED, "a length has at most four bytes".into()))
+        Err(MqttError(MALFORMED, "a length must not exceed four bytes".into()))
     }
 
     #[inline]

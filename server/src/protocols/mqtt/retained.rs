@@ -248,7 +248,8 @@ impl RetainedStore {
         }
         let (this, pending) = (self.clone(), PendingCommand::new(client));
         rt::spawn(async move {
-            let (_pending, timeout) = (pending, this.server.cluster.peer_timeout / 4);
+            let _pending = pending;
+            let timeout = this.server.cluster.peer_timeout / 4;
             let has_shared_database = this.server.engine().is_ok();
             if has_shared_database {
                 barrier.wait(timeout).await;
@@ -318,7 +319,8 @@ struct SyncTask {
 impl SyncTask {
     async fn run(mut self) {
         let retained = self.retained.clone();
-        let (mut poller, mut is_stale) = (Poller::new(&self.engine, Hint::Retained), false);
+        let mut poller = Poller::new(&self.engine, Hint::Retained);
+        let mut is_stale = false;
         loop {
             let (woken, now) = (retained.wake.listen(), Now::read());
             self.expire(now);
@@ -406,7 +408,9 @@ impl SyncTask {
                 self.engine.hints.announce(Hint::Retained);
             }
             Err(error) => {
-                awaited.iter().for_each(|update| state.reject(update, &error));
+                for update in &awaited {
+                    state.reject(update, &error);
+                }
                 state.save_within(POLL_INTERVAL, Instant::now());
             }
         }

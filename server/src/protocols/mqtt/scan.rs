@@ -43,8 +43,8 @@ impl RetainedScan {
     /// Examines the next message, and sends it if it matches.
     pub fn step(&mut self, retained: &RetainedStore, session: &Session, turn: &mut TurnContext) -> ScanStep {
         let Some((channel, mut message)) = retained.first_from(&self.cursor) else { return ScanStep::Done };
-        let (awaited, number) =
-            (self.unsettled.take().filter(|_| *channel == *self.cursor), self.filter.number);
+        let awaited = self.unsettled.take().filter(|_| *channel == *self.cursor);
+        let number = self.filter.number;
         turn.consume_budget(MESSAGE_COST / 4);
         if self.parsed.parent.iter().chain([&self.parsed.pattern]).any(|pattern| pattern.matches(&channel))
             && !self.filter.excludes(&channel)
@@ -57,7 +57,8 @@ impl RetainedScan {
             let should_send = !state.is_superseded(number, &channel);
             if should_send && !is_settled {
                 let Some(awaited) = awaited else {
-                    (self.cursor, self.unsettled) = (channel.to_string(), Some(message));
+                    self.cursor = channel.to_string();
+                    self.unsettled = Some(message);
                     return ScanStep::Unsettled;
                 };
                 // The message was replaced during the wait, and its replacement will follow as a
@@ -132,8 +133,8 @@ mod tests {
             pattern in r"((a|b|a-|ab|\*)\.){0,3}(a|b|a-|ab|\*|>)",
             channels in prop::collection::btree_set(r"((a|b|a-|ab)\.){0,3}(a|b|a-|ab)", 0..60),
         ) {
-            let parsed = Pattern::parse(&pattern).expect("it is valid");
-            let parent = pattern.strip_suffix(".>").map(|candidate| Pattern::parse(candidate).expect("it is valid"));
+            let parsed = Pattern::parse(&pattern).expect("valid pattern");
+            let parent = pattern.strip_suffix(".>").map(|candidate| Pattern::parse(candidate).expect("valid pattern"));
             let matches = |channel: &&String| parent.iter().chain([&parsed]).any(|candidate| candidate.matches(channel));
             let found: Vec<_> = visited(&pattern, &channels).into_iter().filter(matches).collect();
             prop_assert_eq!(found, channels.iter().filter(matches).collect::<Vec<_>>());

@@ -149,7 +149,9 @@ impl Outbound {
         let mut progress = QueueProgress { remove: std::mem::take(&mut self.delivered), ..QueueProgress::default() };
         for entry in self.queue.entries() {
             if !entry.is_stored && include_new {
-                (entry.is_stored, entry.is_dirty, entry.store_at) = (true, false, None);
+                entry.is_stored = true;
+                entry.is_dirty = false;
+                entry.store_at = None;
                 progress.add.push(entry.clone());
             } else if entry.is_stored && std::mem::take(&mut entry.is_dirty) {
                 progress.update.push(entry.clone());
@@ -168,7 +170,8 @@ impl Session {
         admit: impl FnOnce() -> Result<(), ProtocolError>,
         turn: &mut TurnContext,
     ) -> Result<TopicFilter, ProtocolError> {
-        let (mut state, hub) = (self.state.lock(), &self.server.hub);
+        let hub = &self.server.hub;
+        let mut state = self.state.lock();
         let filters = &state.filters;
         let existing = filters.iter().find(|existing| existing.text == filter.text).map(|existing| existing.number);
         filter.number = existing.unwrap_or_else(|| filters.last().map_or(0, |last| last.number + 1));
@@ -261,7 +264,9 @@ impl Session {
     pub fn resume_live(&self, turn: &mut TurnContext) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.is_scanning) {
-            state.filters.iter_mut().for_each(|filter| filter.retained_pending = false);
+            for filter in &mut state.filters {
+                filter.retained_pending = false;
+            }
             state.superseded = HashSet::new();
             if let Some(fence) = self.fence {
                 let write = SessionWrite::Change(self.key, fence, vec![Change::RetainedSent], None);
@@ -430,9 +435,14 @@ impl Session {
             entries.sort_by_key(|entry| entry.delivery.packet_id == 0);
             outbound.queue.prepend(entries);
         } else if self.is_deferring.load(Ordering::Relaxed) {
-            return entries.into_iter().for_each(|entry| state.defer(entry));
+            for entry in entries {
+                state.defer(entry);
+            }
+            return;
         } else {
-            entries.into_iter().for_each(|entry| outbound.queue.push(entry));
+            for entry in entries {
+                outbound.queue.push(entry);
+            }
         }
         self.send_queued(outbound, turn);
     }
@@ -470,7 +480,8 @@ impl Session {
     /// While the database `is_failing`, messages stay in memory and their publishers wait for the
     /// client's acknowledgment.
     pub fn save(&self, is_failing: bool, turn: &mut TurnContext) {
-        let (now, mut state) = (turn.now.instant, self.state.lock());
+        let now = turn.now.instant;
+        let mut state = self.state.lock();
         let Some(outbound) = &mut state.outbound else { return };
         if outbound.save_at.take_if(|at| *at <= now).is_none() {
             return;
@@ -613,7 +624,8 @@ impl Handler for Route {
         publisher: Option<u64>,
         turn: &mut TurnContext,
     ) -> HandlerAction {
-        let (Route { session, filter, .. }, mut messages) = (self, messages.peekable());
+        let Route { session, filter, .. } = self;
+        let mut messages = messages.peekable();
         if messages.peek().is_some_and(|first| filter.excludes(first.channel)) {
             return HandlerAction::QueueFirst(0, 0);
         }

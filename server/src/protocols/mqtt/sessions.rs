@@ -131,8 +131,9 @@ impl Mqtt {
         let engine = Engine { store, hints: self.server.cluster.peers.hints.clone() };
         self.retained.start(&engine, writer).await?;
 
-        let (this, buffer, cluster) = (self.clone(), self.buffer.clone(), &self.server.cluster);
-        let receiver = self.clone();
+        let cluster = &self.server.cluster;
+        let buffer = self.buffer.clone();
+        let (this, receiver) = (self.clone(), self.clone());
         self.runtime.get_or_init(|| Runtime {
             engine,
             writer: writer.clone(),
@@ -183,7 +184,7 @@ impl Mqtt {
         turn.consume_budget(MESSAGE_COST);
         self.server.hub.counters.errors.add(1);
         if let Some(left_out) = self.log_limit.lock().try_acquire(turn.now.instant) {
-            log::info!(client, reason:% = error, left_out; "refused an MQTT client's packet");
+            log::info!(client, reason:% = error, left_out; "rejected an MQTT packet");
         }
     }
 
@@ -249,7 +250,7 @@ impl Mqtt {
         let _ = futures::join!(self.buffer.sync(), self.await_peers(&[]));
         let current = self.stored_session(opened.session.key).map(|stored| stored.fence.token);
         if opened.session.fence.is_some_and(|fence| Some(fence.token) < current) {
-            return Err(ProtocolError::new(Code::Storage, "another connection has taken over this client id"));
+            return Err(ProtocolError::new(Code::Storage, "another connection has taken over this client ID"));
         }
         if let Some(fence) = opened.session.fence.filter(|_| opened.is_resumed) {
             let tenant = opened.session.client.tenant().id;
@@ -305,7 +306,7 @@ impl Mqtt {
     }
 
     fn runtime(&self) -> &Runtime {
-        self.runtime.get().expect("only a started server has stored sessions")
+        self.runtime.get().expect("stored sessions require a started server")
     }
 
     fn connected_session(&self, key: SessionKey) -> Option<Arc<Session>> {
@@ -358,7 +359,7 @@ impl Mqtt {
                 return Ok(attached);
             }
         }
-        Err(ProtocolError::new(Code::Storage, "other connections keep taking over this client id; try again"))
+        Err(ProtocolError::new(Code::Storage, "other connections keep taking over this client ID; try again"))
     }
 
     fn register(&self, request: SessionRequest, attached: AttachOutcome, turn: &mut TurnContext) -> OpenedSession {
@@ -429,13 +430,13 @@ impl Mqtt {
         {
             return Ok(());
         }
-        let message = "this client id has a session that your token may not read; choose another client id";
+        let message = "this client ID has a session that your token may not read; choose another client ID";
         Err(ProtocolError::new(Code::NotAllowed, message))
     }
 
     /// Closes a connection whose client ID was claimed by a new one.
     fn close_taken_over(&self, session: &Arc<Session>, turn: &mut TurnContext) {
-        let error = ProtocolError::new(Code::NameTaken, "another connection has the same client id");
+        let error = ProtocolError::new(Code::NameTaken, "another connection has the same client ID");
         self.server.hub.close(&session.client, CloseReason::Error(error), turn);
         self.detach(session, turn);
     }
@@ -469,7 +470,8 @@ impl Mqtt {
     /// Publishes or schedules the will of a replaced connection whose successor failed to open the
     /// session.
     fn restore_will(&self, old: &Session, will: Box<Will>, turn: &mut TurnContext) {
-        let (mut will, expiry_s) = (Some(old.pending_will(will)), old.state.lock().expiry_s);
+        let mut will = Some(old.pending_will(will));
+        let expiry_s = old.state.lock().expiry_s;
         self.push_detach(old, expiry_s, &mut will, turn);
         if let Some(will) = will {
             drop(self.publish_will(will, None, turn));

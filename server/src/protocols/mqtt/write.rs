@@ -17,9 +17,10 @@ impl WireFormat {
     /// Appends the output of `write_packets`, in a WebSocket frame if necessary.
     #[inline]
     pub fn push_framed(self, out: &mut Vec<u8>, write_packets: impl FnOnce(&mut Vec<u8>)) {
-        match self.is_websocket {
-            true => push_binary(out, write_packets),
-            false => write_packets(out),
+        if self.is_websocket {
+            push_binary(out, write_packets);
+        } else {
+            write_packets(out);
         }
     }
 
@@ -38,13 +39,15 @@ impl WireFormat {
         self.push_properties(properties, &mut encoded_properties);
         out.push(kind);
         push_varint(head.len() + encoded_properties.len() + tail.len(), out);
-        [head, &encoded_properties, tail].iter().for_each(|part| out.extend_from_slice(part));
+        for part in [head, &encoded_properties, tail] {
+            out.extend_from_slice(part);
+        }
     }
 
     /// Appends a `PUBACK`, `PUBREC`, `PUBREL` or `PUBCOMP`.
     pub fn push_ack(self, kind: u8, packet_id: u16, reason: u8, out: &mut Vec<u8>) {
-        let ([high, low], reason) =
-            (packet_id.to_be_bytes(), Some(reason).filter(|reason| self.is_v5 && *reason > 0));
+        let [high, low] = packet_id.to_be_bytes();
+        let reason = Some(reason).filter(|reason| self.is_v5 && *reason > 0);
         out.extend([kind, 2 + u8::from(reason.is_some()), high, low].into_iter().chain(reason));
     }
 

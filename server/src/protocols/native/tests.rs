@@ -36,10 +36,10 @@ impl Fixture {
         let open = |format| server.hub.clients.open(addr, None, format, now);
         let (watcher, client) = (open(&format::TEXT), open(&format::UNDECIDED));
         for pattern in [">", "$inbox.>"] {
-            let subscription = Subscription::new(Pattern::parse(pattern).expect("a pattern"));
-            server.hub.channels.subscribe(&watcher, subscription, 10, now).expect("room for it");
+            let subscription = Subscription::new(Pattern::parse(pattern).expect("valid pattern"));
+            server.hub.channels.subscribe(&watcher, subscription, 10, now).expect("within the subscription limit");
         }
-        server.hub.clients.rename(&client, ClientName::parse("ann").expect("a name"), false).expect("free");
+        server.hub.clients.rename(&client, ClientName::parse("ann").expect("valid name"), false).expect("name is unused");
         Fixture { session: Session::new(&server, &client, now), server, watcher, now }
     }
 
@@ -56,7 +56,7 @@ impl Fixture {
         let mut next = self.watcher.outbox.next_chunk(Default::default());
         while let NextWrite::Chunk(chunk) = next {
             let bytes: Vec<u8> = chunk.slices().0.iter().flat_map(|slice| slice.to_vec()).collect();
-            lines.extend(String::from_utf8(bytes).expect("text").lines().map(str::to_owned));
+            lines.extend(String::from_utf8(bytes).expect("valid UTF-8").lines().map(str::to_owned));
             next = self.watcher.outbox.next_chunk(chunk);
         }
         lines
@@ -68,7 +68,9 @@ impl Fixture {
 fn received_both_ways(units: &[Vec<u8>]) -> [Vec<String>; 2] {
     let [mut batched, mut one_by_one] = [Fixture::new(), Fixture::new()];
     batched.feed(&units.concat());
-    units.iter().for_each(|unit| one_by_one.feed(unit));
+    for unit in units {
+        one_by_one.feed(unit);
+    }
     [batched.received_lines(), one_by_one.received_lines()]
 }
 

@@ -123,7 +123,9 @@ impl Nats {
 
     /// Sends `INFO` to every client that accepts updates.
     pub fn broadcast_info(&self, turn: &mut TurnContext) {
-        self.info_clients.lock().values().for_each(|client| self.send_info(client, turn));
+        for client in self.info_clients.lock().values() {
+            self.send_info(client, turn);
+        }
     }
 
     /// Registers a client for `INFO` updates.

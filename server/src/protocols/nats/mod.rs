@@ -145,7 +145,7 @@ impl Connection {
         }
         match op {
             Op::Publish(publish) if publish.headers.is_some() && !self.options.headers => {
-                return Err(ProtocolError::bad_argument("HPUB requires the option headers in CONNECT"));
+                return Err(ProtocolError::bad_argument("HPUB requires the headers option in CONNECT"));
             }
             Op::Publish(publish) => self.publish(&publish, batch, server, turn),
             Op::Connect(options) => self.connect(options, server, turn)?,
@@ -182,12 +182,13 @@ impl Connection {
                 result?;
             }
             server.finish_connect(&mut self.caller, &identity.name, turn)?;
-            (self.pending_login, self.is_connected) = (None, true);
+            self.pending_login = None;
+            self.is_connected = true;
+
             let agent = validate_short_text(&[identity.lang, identity.version].join(" "), "client");
-            agent
-                .into_iter()
-                .filter(|agent| !agent.is_empty())
-                .for_each(|agent| self.client.set_agent(agent));
+            if let Some(agent) = agent.ok().filter(|agent| !agent.is_empty()) {
+                self.client.set_agent(agent);
+            }
         }
         self.send_ok(turn);
         Ok(())
@@ -225,7 +226,7 @@ impl Connection {
         let (pattern, max) = (SUBJECTS.pattern(subject)?, server.hub.limits.max_subscriptions);
         if self.subscriptions.len() >= max || sid.len() > MAX_ID_BYTES {
             let message =
-                format!("a client may have {max} subscriptions, with ids of up to {MAX_ID_BYTES} bytes");
+                format!("a client may have at most {max} subscriptions, with IDs of up to {MAX_ID_BYTES} bytes");
             return Err(ProtocolError::new(Code::TooMany, message));
         }
         self.last_subscription_number += 1;
@@ -249,7 +250,9 @@ impl Connection {
         self.register_endpoint(&sub, server);
         self.subscriptions.insert(sub.sid.clone(), sub);
         if subject == "$SRV.PING" && !std::mem::replace(&mut self.is_service, true) {
-            self.subscriptions.values().for_each(|sub| self.register_endpoint(sub, server));
+            for sub in self.subscriptions.values() {
+                self.register_endpoint(sub, server);
+            }
         }
         Ok(())
     }
@@ -271,7 +274,9 @@ impl Connection {
     fn remove_exhausted(&mut self, server: &Server, turn: &mut TurnContext) {
         if self.has_exhausted_subscriptions.swap(false, Ordering::AcqRel) {
             let exhausted: Vec<_> = self.subscriptions.values().filter(|sub| !sub.has_capacity()).cloned().collect();
-            exhausted.iter().for_each(|sub| self.remove_if_exhausted(sub, server, turn));
+            for sub in &exhausted {
+                self.remove_if_exhausted(sub, server, turn);
+            }
         }
     }
 
@@ -283,10 +288,9 @@ impl Connection {
         self.subscriptions.remove(&sub.sid);
         server.hub.channels.unsubscribe_number(&self.client, sub.number);
         if self.is_service && server.services.withdraw(&self.client, sub.pattern.as_str()).is_ok() {
-            self.subscriptions
-                .values()
-                .filter(|other| other.pattern == sub.pattern)
-                .for_each(|other| self.register_endpoint(other, server));
+            for other in self.subscriptions.values().filter(|other| other.pattern == sub.pattern) {
+                self.register_endpoint(other, server);
+            }
         }
     }
 }
@@ -298,11 +302,13 @@ fn is_valid_subject(subject: &str) -> bool {
 
 impl Protocol for Connection {
     fn on_data(&mut self, turn: &mut TurnContext, input: Input<'_>) -> usize {
-        let (unread, server, mut consumed) = (input.unread(), self.nats.server.clone(), 0);
+        let unread = input.unread();
+        let server = self.nats.server.clone();
+        let mut consumed = 0;
         if self.awaits_tls {
             if !self.client.stream().is_some_and(|stream| stream.is_encrypted()) {
                 if !unread.is_empty() {
-                    server.hub.close(&self.client, CloseReason::ByClient("no TLS handshake came first"), turn);
+                    server.hub.close(&self.client, CloseReason::ByClient("expected a TLS handshake first"), turn);
                 }
                 return unread.len();
             }
@@ -313,14 +319,16 @@ impl Protocol for Connection {
         self.is_paused = false;
         self.remove_exhausted(&server, turn);
         self.command_slot.resume(&mut self.caller, &server, turn);
-        let (mut batch, mut result) = (PublishBatch::new(input.received()), Ok(()));
+        let mut batch = PublishBatch::new(input.received());
+        let mut result = Ok(());
         while result.is_ok() && !turn.should_yield() && !self.is_paused && self.command_slot.is_empty() {
             let limits = if self.is_connected { &server.hub.limits } else { server.limits_for(&self.caller) };
             match read::decode(&unread[consumed..], limits.max_frame) {
                 Ok(None) => break,
                 Ok(Some((op, length))) => {
-                    (self.last_activity, self.pings_out, self.sends_large_frames) =
-                        (turn.now.instant, 0, length >= LARGE_FRAME_THRESHOLD);
+                    self.last_activity = turn.now.instant;
+                    self.pings_out = 0;
+                    self.sends_large_frames = length >= LARGE_FRAME_THRESHOLD;
                     result = self.execute(op, &mut batch, &server, turn);
                     consumed += if self.is_paused { 0 } else { length };
                     self.is_paused |= self.client.pending_commands() >= MAX_PENDING_COMMANDS;
@@ -340,9 +348,10 @@ impl Protocol for Connection {
     }
 
     fn is_blocked(&self) -> bool {
-        match self.command_slot.is_empty() {
-            true => self.is_paused && self.client.pending_commands() > 0,
-            false => self.command_slot.is_blocked(&self.client),
+        if self.command_slot.is_empty() {
+            self.is_paused && self.client.pending_commands() > 0
+        } else {
+            self.command_slot.is_blocked(&self.client)
         }
     }
 
@@ -362,10 +371,11 @@ impl Protocol for Connection {
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
         if !self.is_connected || self.pings_out == MAX_PINGS_OUT {
-            let error = ProtocolError::new(Code::Timeout, "the client was silent for too long");
+            let error = ProtocolError::new(Code::Timeout, "the client was idle for too long");
             return self.nats.server.hub.close(&self.client, CloseReason::Error(error), turn);
         }
-        (self.last_activity, self.pings_out) = (turn.now.instant, self.pings_out + 1);
+        self.last_activity = turn.now.instant;
+        self.pings_out += 1;
         self.send_line(b"PING\r\n", turn);
     }
 

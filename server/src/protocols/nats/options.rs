@@ -52,8 +52,9 @@ impl Options {
     /// # Errors
     /// Fails if nats-server would reject the options.
     pub fn update(&mut self, json: &[u8]) -> Result<Identity, ProtocolError> {
-        let (mut identity, mut protocol, mut selects_account) =
-            (Identity::default(), i64::from(self.supports_async_info), false);
+        let mut identity = Identity::default();
+        let mut protocol = i64::from(self.supports_async_info);
+        let mut selects_account = false;
         for (key, value) in parse_json_object(json)?.into_iter().filter(|(_, value)| !value.is_null()) {
             let key = key.to_ascii_lowercase();
             match key.as_str() {
@@ -93,5 +94,5 @@ impl Options {
 
 fn parse_option<T: DeserializeOwned>(key: &str, value: Value) -> Result<T, ProtocolError> {
     // serde's error would include the value, which may be a password.
-    T::deserialize(value).map_err(|_| ProtocolError::bad_argument(format!("the option {key} has the wrong type")))
+    T::deserialize(value).map_err(|_| ProtocolError::bad_argument(format!("option {key} has the wrong type")))
 }

@@ -101,7 +101,7 @@ impl Connection {
     #[inline]
     fn try_handle_internally(&self, subject: &str, message: &Message<'_>, server: &Server, turn: &mut TurnContext) -> bool {
         let text = match message.payload.get() {
-            Payload::Bytes(_) => Err("services of the hub take and return UTF-8"),
+            Payload::Bytes(_) => Err("hub services accept and return only UTF-8"),
             text => Ok(text),
         };
         if let Some(id) = subject.strip_prefix(RESPONSE_PREFIX) {
@@ -194,7 +194,7 @@ impl Connection {
     }
 
     fn list_services(&mut self, id: &str, server: &Server, turn: &mut TurnContext) {
-        let spec = CommandSpec::find("services").expect("it is in the table");
+        let spec = CommandSpec::find("services").expect("services is a known command");
         let command = Command { spec, id: Some(id), values: [None; MAX_ARGS] };
         match operations::run(Call { server, caller: &mut self.caller, command: &command, turn }) {
             Ok(outcome) => self.command_slot.handle_outcome(&self.client, Some(id), outcome, server, turn),

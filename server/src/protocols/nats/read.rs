@@ -216,7 +216,7 @@ pub fn parse_headers(block: &[u8]) -> Result<Headers<'_>, ProtocolError> {
     if block.is_empty() {
         return Ok(Headers::default());
     }
-    let malformed = || ProtocolError::bad_argument("headers are UTF-8: NATS/1.0, and lines of the form NAME: VALUE");
+    let malformed = || ProtocolError::bad_argument("invalid headers: expected UTF-8 with NATS/1.0 followed by NAME: VALUE lines");
     let text =
         std::str::from_utf8(block).ok().and_then(|text| text.strip_prefix("NATS/1.0")).ok_or_else(malformed)?;
     let (mut lines, mut builder) = (text.lines(), HeadersBuilder::default());

@@ -19,7 +19,7 @@ pub const ERROR_HEADER: &str = "Nats-Service-Error";
 /// themselves.
 pub const SERVICE_DESCRIPTION: &str = "a NATS service";
 /// The reply to every JetStream request, using nats-server's error codes.
-pub const NO_JETSTREAM_REPLY: &str = r#"{"error":{"code":503,"err_code":10076,"description":"JetStream not enabled: this server is Hubbub, which has kept channels instead"}}"#;
+pub const NO_JETSTREAM_REPLY: &str = r#"{"error":{"code":503,"err_code":10076,"description":"JetStream not enabled: this server is Hubbub, which has durable channels instead"}}"#;
 
 /// The destination of a reply that the hub generates for a NATS request.
 ///

@@ -71,7 +71,7 @@ fn push_outgoing(outgoing: &Outgoing<'_>, out: &mut Vec<u8>) {
                 target.push_reply(Err(error), out);
             }
         }
-        Outgoing::Error(None, error) => push_error(&permissions_violation("Publish", "a kept channel", Some(error)), out),
+        Outgoing::Error(None, error) => push_error(&permissions_violation("Publish", "a durable channel", Some(error)), out),
         Outgoing::SubscriptionRevoked(pattern) => push_error(&permissions_violation("Subscription", &SUBJECTS.name(pattern), None), out),
         Outgoing::Closing(error, ..) => push_closing(error, out),
         _ => {}
@@ -128,9 +128,9 @@ impl Handler for NatsSubscription {
             return HandlerAction::QueueFirst(count, 2 * u64::from(sid) + u64::from(self.supports_headers));
         }
         send(&self.client, count as u64, turn, |out| {
-            messages
-                .take(count)
-                .for_each(|message| push_message(&message, &self.sid, self.supports_headers, out));
+            for message in messages.take(count) {
+                push_message(&message, &self.sid, self.supports_headers, out);
+            }
         });
         HandlerAction::Handled
     }
@@ -143,7 +143,7 @@ impl Handler for NatsSubscription {
     fn rewrite_head(&self, template: &[u8], out: &mut Vec<u8>) -> usize {
         let rewrite = |message: &[u8], out: &mut Vec<u8>| {
             let mut spaces = memchr::memchr_iter(b' ', message).skip(1);
-            let (sid_start, sid_end) = spaces.next().zip(spaces.next()).expect("a message has four words or more");
+            let (sid_start, sid_end) = spaces.next().zip(spaces.next()).expect("a control line has at least four words");
             out.extend_from_slice(&message[..=sid_start]);
             out.extend_from_slice(self.sid.as_bytes());
             sid_end

@@ -80,7 +80,9 @@ fn push_address(message: &MessageRef<'_>, sid: &str, out: &mut Vec<u8>) {
 
 #[inline]
 fn push_head(address: impl FnOnce(&mut Vec<u8>), headers: &str, payload_len: usize, out: &mut Vec<u8>) {
-    out.extend((!headers.is_empty()).then_some(b'H'));
+    if !headers.is_empty() {
+        out.push(b'H');
+    }
     out.extend_from_slice(b"MSG ");
     address(out);
     for length in (!headers.is_empty()).then_some(headers.len()).into_iter().chain([headers.len() + payload_len])

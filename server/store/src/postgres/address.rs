@@ -74,12 +74,12 @@ impl FromStr for PostgresUrl {
 
     fn from_str(text: &str) -> Result<PostgresUrl, String> {
         if !PostgresUrl::has_scheme(text) {
-            return Err("it must be like postgres://USER@HOST/DATABASE".to_owned());
+            return Err("expected a URL such as postgres://USER@HOST/DATABASE".to_owned());
         }
         // Otherwise, part of the password would be displayed as the host.
         if text.matches('@').count() > 1 || text.split_once('@').is_some_and(|(login, _)| login.contains('?'))
         {
-            return Err("write @ as %40 and ? as %3F in names and passwords".to_owned());
+            return Err("encode @ as %40 and ? as %3F in user names and passwords".to_owned());
         }
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
         let (mut verification, mut root_cert, mut params) = (TlsVerification::Disabled, None, Vec::new());
@@ -98,10 +98,7 @@ impl FromStr for PostgresUrl {
         if let Some(root_cert) = root_cert {
             verification = TlsVerification::Full(Some(root_cert).filter(|file| file.as_os_str() != "system"));
         }
-        let url = match params.is_empty() {
-            true => base.to_owned(),
-            false => format!("{base}?{}", params.join("&")),
-        };
+        let url = if params.is_empty() { base.to_owned() } else { format!("{base}?{}", params.join("&")) };
         let mut config: Config = url.parse().map_err(|error: tokio_postgres::Error| {
             std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
         })?;

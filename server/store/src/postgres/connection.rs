@@ -72,10 +72,12 @@ impl Connection {
         Connection::connect(url)?.execute_batch("NOTIFY hubbub_probe")?;
         let is_notified = listener.wait_for_notification(STATEMENT_TIMEOUT / 2)?;
         listener.execute_batch("UNLISTEN hubbub_probe")?;
-        let message =
-            "LISTEN does not work on this connection, as with PgBouncer in transaction mode: connect to \
-            PostgreSQL directly, or through a pool in session mode";
-        is_notified.then_some(()).ok_or_else(|| Error::new(ErrorKind::Other, message))
+        if !is_notified {
+        let message = "LISTEN does not work on this connection, as with PgBouncer in transaction mode; connect to \
+                       PostgreSQL directly or use session pooling";
+        return Err(Error::new(ErrorKind::Other, message));
+        }
+        Ok(())
     }
 
     /// Like [`Connection::open`], but leaves the session settings unchanged.
@@ -86,11 +88,13 @@ impl Connection {
                 Ok(connection) => return Ok(connection),
                 Err(error) => {
                     errors.push(format!("{host}: {error}"));
-                    kind = if error.kind == ErrorKind::Unavailable { kind } else { error.kind };
+                    if error.kind != ErrorKind::Unavailable {
+                    kind = error.kind;
+                    }
                 }
             }
         }
-        Err(Error::new(kind, format!("cannot use PostgreSQL ({})", errors.join("; "))))
+        Err(Error::new(kind, format!("cannot connect to PostgreSQL ({})", errors.join("; "))))
     }
 
     fn connect_host(url: &PostgresUrl, host: &Host) -> Result<Connection, Error> {
@@ -111,7 +115,7 @@ impl Connection {
         };
         let (client, driver) = socket
             .block_on(CONNECT_TIMEOUT, handshake)
-            .unwrap_or_else(|| Err(Error::new(ErrorKind::Unavailable, "it does not answer")))?;
+            .unwrap_or_else(|| Err(Error::new(ErrorKind::Unavailable, "connection timed out")))?;
         let mut connection = Connection {
             socket,
             client,
@@ -131,10 +135,10 @@ impl Connection {
             Some(("off", "UTF8")) => Ok(connection),
             Some(("off", encoding)) => {
                 let message =
-                    format!("the database has the encoding {encoding}: create it with ENCODING 'UTF8'");
+                    format!("the database has the encoding {encoding}; create it with ENCODING 'UTF8'");
                 Err(Error::new(ErrorKind::Other, message))
             }
-            _ => Err(Error::new(ErrorKind::Unavailable, "it is a replica, or accepts no writes")),
+            _ => Err(Error::new(ErrorKind::Unavailable, "the server is a replica or read-only")),
         }
     }
 
@@ -184,9 +188,9 @@ impl Connection {
         let error = match result {
             Some(Some(Ok(result))) => return Ok(result),
             Some(Some(Err(error))) => convert_error(&error),
-            Some(None) => Error::new(ErrorKind::Unavailable, "PostgreSQL has closed the connection"),
+            Some(None) => Error::new(ErrorKind::Unavailable, "PostgreSQL closed the connection"),
             None => {
-                let message = format!("PostgreSQL has not answered for {} seconds", timeout.as_secs());
+                let message = format!("PostgreSQL did not respond within {} seconds", timeout.as_secs());
                 Error::new(ErrorKind::Unavailable, message)
             }
         };
@@ -213,7 +217,7 @@ impl Connection {
     /// Runs a statement that must return a row.
     pub fn fetch_one(&mut self, sql: &'static str, values: &[&(dyn ToSql + Sync)]) -> Result<Row, Error> {
         let mut rows = self.fetch_all(sql, values)?;
-        rows.pop().ok_or_else(|| Error::new(ErrorKind::Other, "PostgreSQL has found no row"))
+        rows.pop().ok_or_else(|| Error::new(ErrorKind::Other, "the query returned no rows"))
     }
 
     /// Runs a statement and returns the number of affected rows.
@@ -273,7 +277,7 @@ impl Connection {
                     Poll::Ready(Some(Ok(message))) => handle_async_message(message, warning, is_notified),
                     Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(convert_error(&error))),
                     Poll::Ready(None) => {
-                        let message = "PostgreSQL has closed the connection";
+                        let message = "PostgreSQL closed the connection";
                         return Poll::Ready(Err(Error::new(ErrorKind::Unavailable, message)));
                     }
                     Poll::Pending if std::mem::take(is_notified) => return Poll::Ready(Ok(true)),
@@ -338,30 +342,30 @@ fn convert_error(error: &PgError) -> Error {
         |code: &SqlState, classes: &[&str]| classes.iter().any(|class| code.code().starts_with(class));
     let (kind, summary) = match error.code() {
         // Authentication failures, unknown databases and invalid statements are not transient.
-        Some(code) if is_in_class(code, &["28", "3D", "42"]) => (ErrorKind::Other, "PostgreSQL refused"),
+        Some(code) if is_in_class(code, &["28", "3D", "42"]) => (ErrorKind::Other, "PostgreSQL rejected the request"),
         _ if matches!(severity, Some(Severity::Fatal | Severity::Panic)) => {
-            (ErrorKind::Unavailable, "PostgreSQL has ended the connection")
+            (ErrorKind::Unavailable, "PostgreSQL terminated the connection")
         }
         Some(&SqlState::LOCK_NOT_AVAILABLE) => {
-            (ErrorKind::Unavailable, "somebody else holds a lock in PostgreSQL for too long")
+            (ErrorKind::Unavailable, "timed out waiting for a lock in PostgreSQL")
         }
-        Some(&SqlState::DISK_FULL) => (ErrorKind::Full, "the disk of PostgreSQL is full"),
+        Some(&SqlState::DISK_FULL) => (ErrorKind::Full, "the PostgreSQL disk is full"),
         Some(code)
             if *code == SqlState::T_R_DEADLOCK_DETECTED || *code == SqlState::T_R_SERIALIZATION_FAILURE =>
         {
-            (ErrorKind::InUse, "another server was writing the same")
+            (ErrorKind::InUse, "the transaction conflicted with another server")
         }
         Some(code) if *code == SqlState::READ_ONLY_SQL_TRANSACTION => {
-            (ErrorKind::Unavailable, "PostgreSQL accepts no writes any more")
+            (ErrorKind::Unavailable, "PostgreSQL has become read-only")
         }
         // 57P is operator intervention such as a shutdown, 08 a connection exception, and 53
         // insufficient resources.
-        Some(code) if is_in_class(code, &["57P", "08", "53"]) => (ErrorKind::Unavailable, "PostgreSQL is not available"),
-        Some(_) => (ErrorKind::Other, "PostgreSQL refused"),
+        Some(code) if is_in_class(code, &["57P", "08", "53"]) => (ErrorKind::Unavailable, "PostgreSQL is unavailable"),
+        Some(_) => (ErrorKind::Other, "PostgreSQL rejected the request"),
         None if error.is_closed() || has_source::<io::Error>(error) => {
             (ErrorKind::Unavailable, "the connection to PostgreSQL was lost")
         }
-        None => (ErrorKind::Other, "PostgreSQL cannot be used"),
+        None => (ErrorKind::Other, "PostgreSQL client error"),
     };
     Error::new(kind, format!("{summary}: {}", error_message(error)))
 }

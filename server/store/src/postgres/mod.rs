@@ -83,7 +83,7 @@ impl Postgres {
         let (server, origin, last_hlc) = (row.get(0), row.get(1), row.get::<_, i64>(2) as u64);
         let Some(backend_pid) = try_lock_server(&mut connection, server)? else {
             let message =
-                format!("a server called {name} uses this database: stop it, or choose another --name");
+                format!("a server called {name} is already using this database; stop it or choose a different --name");
             return Err(Error::new(ErrorKind::InUse, message));
         };
         let session = Some(Session { connection, origins: HashMap::new() });
@@ -121,7 +121,7 @@ impl Postgres {
             WHERE pid = $1 AND locktype = 'advisory' AND classid = 7411 AND objid = $2::integer::oid
             AND wait_event_type IN ('Client', 'Lock')";
         connection.fetch_all(terminate, &[&self.backend_pid, &self.server])?;
-        let message = "PostgreSQL has not finished the last commit, or another server of this name uses it";
+        let message = "PostgreSQL is still processing the previous commit, or another server with this name is connected";
         self.backend_pid = try_lock_server(&mut connection, self.server)?.ok_or_else(|| Error::new(ErrorKind::Unavailable, message))?;
         Ok(connection)
     }
@@ -180,7 +180,8 @@ impl Database for Postgres {
 
     fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error> {
         // Take the cleaner so that an error discards its plan.
-        let (server, mut cleaner) = (self.server, std::mem::take(&mut self.cleaner));
+        let mut cleaner = std::mem::take(&mut self.cleaner);
+        let server = self.server;
         cleaner.sweep = budget.or(cleaner.sweep);
         let connection = &mut self.session()?.connection;
         let mut clean = || {

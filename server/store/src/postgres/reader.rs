@@ -37,7 +37,7 @@ impl PostgresReader {
                 Some(Connection::open(&self.url).inspect_err(|_| self.failed_at = Some(Instant::now()))?);
             self.generation += 1;
         }
-        self.connection.as_mut().ok_or_else(|| Error::new(ErrorKind::Unavailable, "there is no connection to PostgreSQL"))
+        self.connection.as_mut().ok_or_else(|| Error::new(ErrorKind::Unavailable, "not connected to PostgreSQL"))
     }
 }
 

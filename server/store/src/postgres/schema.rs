@@ -29,17 +29,16 @@ pub fn exists(connection: &mut Connection) -> Result<bool, Error> {
 
 fn apply_migrations(connection: &mut Connection) -> Result<(), Error> {
     connection.execute_batch(LOCK)?;
-    let version = match exists(connection)? {
-        false => {
-            connection.execute_batch("CREATE SCHEMA IF NOT EXISTS hubbub")?;
-            0
-        }
-        true => connection.fetch_one("SELECT version FROM hubbub.hub", &[])?.get::<_, i32>(0) as usize,
+    let version = if exists(connection)? {
+    connection.fetch_one("SELECT version FROM hubbub.hub", &[])?.get::<_, i32>(0) as usize
+    } else {
+    connection.execute_batch("CREATE SCHEMA IF NOT EXISTS hubbub")?;
+    0
     };
     let steps: Vec<_> = POSTGRES_MIGRATIONS.iter().map(|&sql| sql.to_owned()).chain(migrations::shared("postgres")).collect();
     if version > steps.len() {
         let message = format!(
-            "the database was written by a newer Hubbub (its version is {version}, this server knows {}): install that one",
+            "the database was written by a newer version of Hubbub (schema version {version}, this server supports up to {}); upgrade the server",
             steps.len()
         );
         return Err(Error::new(ErrorKind::Other, message));

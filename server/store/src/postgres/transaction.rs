@@ -188,9 +188,11 @@ impl<'a> PostgresTransaction<'a> {
         if !self.channels.contains_key(name) {
             let names = || -> Values { vec![Box::new(vec![name.to_owned()])] };
             let results = self.connection.pipeline(&[(CREATE_CHANNELS, names()), (LOCK_CHANNELS, names())])?;
-            results.iter().for_each(|rows| self.cache_channels(rows));
+            for rows in &results {
+            self.cache_channels(rows);
+            }
         }
-        self.channels.get_mut(name).ok_or_else(|| Error::new(ErrorKind::InUse, format!("{name} was just deleted")))
+        self.channels.get_mut(name).ok_or_else(|| Error::new(ErrorKind::InUse, format!("channel {name} was deleted concurrently")))
     }
 
     fn origin_id(&mut self, name: &str) -> Result<i32, Error> {
@@ -205,7 +207,7 @@ impl<'a> PostgresTransaction<'a> {
             rows = self.connection.fetch_all("SELECT id FROM hubbub.origin WHERE name = $1", &[&name])?;
         }
         let id = rows.first().map(|row| row.get(0));
-        let id = id.ok_or_else(|| Error::new(ErrorKind::Other, "an origin has no number"))?;
+        let id = id.ok_or_else(|| Error::new(ErrorKind::Other, "cannot assign an id to the origin"))?;
         self.origins.insert(name.into(), id);
         Ok(id)
     }
@@ -324,9 +326,12 @@ impl Transaction for PostgresTransaction<'_> {
         } else {
             self.rows.may_conflict = true;
         }
-        let (origin, server) = (self.origin_id(record.origin)?, record.server.map_or(self.server, i32::from));
+
+        let origin = self.origin_id(record.origin)?;
+        let server = record.server.map_or(self.server, i32::from);
         let (is_json, payload, payload_bytes) = to_owned_columns(record.payload);
-        let (hlc, bytes) = (record.hlc as i64, i32::try_from(record.bytes()).unwrap_or(i32::MAX));
+        let hlc = record.hlc as i64;
+        let bytes = i32::try_from(record.bytes()).unwrap_or(i32::MAX);
         let locked = self.channel(channel)?;
         locked.last_hlc = locked.last_hlc.max(hlc);
         locked.messages += 1;
@@ -449,7 +454,7 @@ impl Transaction for PostgresTransaction<'_> {
         }
         let result = self.flush_and_query("COMMIT", Vec::new());
         let in_doubt = |reason: &str| {
-            let message = format!("PostgreSQL has not said whether it has kept the last messages: {reason}");
+            let message = format!("PostgreSQL did not confirm the last commit: {reason}");
             Err(Error::new(ErrorKind::InDoubt, message))
         };
         match result {

@@ -63,11 +63,11 @@ impl Watch for PostgresWatch {
                 AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = pid AND slot_type = 'logical')";
         let row = self.connection()?.fetch_one(select, &[])?;
         let (requires_sync, has_sync_replica, has_replica) = (row.get(0), row.get(1), row.get(2));
-        Ok(match requires_sync {
-            true if has_sync_replica => Replication::Sync,
-            true => Replication::ReplicaDown,
-            false if has_replica => Replication::Async,
-            false => Replication::Standalone,
+        Ok(match (requires_sync, has_sync_replica, has_replica) {
+        (true, true, _) => Replication::Sync,
+        (true, false, _) => Replication::ReplicaDown,
+        (false, _, true) => Replication::Async,
+        (false, _, false) => Replication::Standalone,
         })
     }
 }

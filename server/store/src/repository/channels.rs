@@ -168,7 +168,8 @@ pub fn put(sql: &mut dyn Transaction, name: &str, metadata: &Metadata) -> Result
     let version = feed::advance(sql, FEED)?.number;
 
     let Metadata { is_permanent, topic, retention, owner, tenant } = metadata;
-    let (topic, [ms, bytes]) = (topic.as_ref(), retention_params(retention.unwrap_or_default()));
+    let topic = topic.as_ref();
+    let [ms, bytes] = retention_params(retention.unwrap_or_default());
     let (text, by, at_ms) = (topic.map(|topic| &topic.text), topic.map(|topic| &topic.by), topic.map(|topic| topic.at_ms));
     let upsert = "INSERT INTO channel
             (name, version, stays, topic, topic_by, topic_at_ms, kept, keep_ms, keep_bytes, owner, tenant, created_ms)

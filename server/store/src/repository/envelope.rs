@@ -57,6 +57,6 @@ pub fn decode<T: DeserializeOwned>(job: &Job) -> Result<(T, Message<'_>), Error>
         |reason: String| Error::new(ErrorKind::Corrupt, format!("job {} is unreadable: {reason}", job.lease.job));
     let Metadata { envelope, kind, headers, reply, .. } =
         Metadata::parse(&job.metadata).map_err(|error| corrupt(error.to_string()))?;
-    let payload = Payload::new(kind, &job.payload).ok_or_else(|| corrupt("its text is not UTF-8".into()))?;
+    let payload = Payload::new(kind, &job.payload).ok_or_else(|| corrupt("the text payload is not valid UTF-8".into()))?;
     Ok((envelope, Message { payload: payload.into(), headers: Headers::trusted(headers), reply }))
 }

@@ -214,7 +214,8 @@ pub fn newest(
             )
         };
     }
-    let (Expiry { now_ms, max_age_ms }, max_messages) = (reader.expiry(), max_messages.min(MAX_NEWEST));
+    let Expiry { now_ms, max_age_ms } = reader.expiry();
+    let max_messages = max_messages.min(MAX_NEWEST);
 
     let select = from_both!(
         "SELECT * FROM (SELECT place, message.bytes FROM ",
@@ -251,7 +252,8 @@ pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
     let names: Option<HashSet<&str>> = query.names.map(|names| names.iter().copied().collect());
     let accept =
         &|name: &str| names.as_ref().map_or_else(|| (query.accept)(name), |names| names.contains(name));
-    let (query, mut page) = (&Query { accept, ..*query }, Page::default());
+    let query = &Query { accept, ..*query };
+    let mut page = Page::default();
     // Without a snapshot, a later statement could see a commit that an earlier one missed.
     reader.snapshot(&mut |sql| {
         let mut search = Search { sql, query, keys: Vec::new(), end: None };

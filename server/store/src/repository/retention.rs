@@ -110,7 +110,8 @@ pub(crate) fn needs_trim(channel: ChannelState, (messages, bytes): (u64, u64)) -
 pub(crate) fn trim_now(sql: &mut dyn Sql, name: &str, (messages, bytes): (u64, u64)) -> Result<(), Error> {
     let select = select_channel!("name = $1 AND NOT kept AND (messages > $2 OR bytes > $3)");
     let Some(row) = sql.query_opt(select, &[&name, &messages, &bytes])? else { return Ok(()) };
-    let (mut channel, mut deleter) = (LockedChannel::decode(&row)?, Deleter { sql, remaining: MAX_TRIMMED });
+    let mut channel = LockedChannel::decode(&row)?;
+    let mut deleter = Deleter { sql, remaining: MAX_TRIMMED };
     deleter.shrink(&mut channel, MESSAGES, messages as i64)?;
     deleter.shrink(&mut channel, BYTES, bytes as i64)?;
     channel.store(sql)
@@ -263,7 +264,8 @@ impl Cleaner {
 ///
 /// Returns the greatest HLC value up to which the deleted channels had lost messages, or 0.
 fn purge_channels(sql: &mut dyn Sql, now_ms: i64, max: usize) -> Result<u64, Error> {
-    let (max, mut evicted_hlc) = (max - max / 4, 0);
+    let max = max - max / 4;
+    let mut evicted_hlc = 0;
     if exceeds_channels(sql, max)? {
         let excess = sql.query_one("SELECT count(*) FROM channel", &[])?.get::<usize>(0)?.saturating_sub(max);
         let delete = "DELETE FROM channel WHERE id IN (

@@ -72,11 +72,14 @@ pub fn write(
         FROM mqtt_session LEFT JOIN mqtt_usage ON mqtt_usage.owner = mqtt_session.owner WHERE id = ANY($1)";
     let sessions = sql.query(select, &[&writes.keys().copied().collect::<Vec<_>>()])?;
 
-    let (mut growth, mut total_growth, mut counters) = (HashMap::<&str, i64>::new(), 0, Vec::new());
+    let mut growth = HashMap::<&str, i64>::new();
+    let mut total_growth = 0;
+    let mut counters = Vec::new();
     for row in &sessions {
         let (id, owner, mut position): (i64, &str, i64) = (row.get(0)?, row.get(1)?, row.get(5)?);
         missing.remove(&id);
-        let (Writes { add, update, remove }, owner_growth) = (&writes[&id], growth.entry(owner).or_default());
+        let Writes { add, update, remove } = &writes[&id];
+        let owner_growth = growth.entry(owner).or_default();
         let before = Usage { jobs: row.get(3)?, bytes: row.get(4)? };
         let mut occupancy = Occupancy {
             owner,
@@ -86,7 +89,8 @@ pub fn write(
             total_bytes: (row.get::<i64>(7)? + total_growth).max(0) as usize,
         };
 
-        let (mut jobs, floor) = (Vec::new(), row.get::<i64>(8)? * POSITIONS_PER_MS);
+        let mut jobs = Vec::new();
+        let floor = row.get::<i64>(8)? * POSITIONS_PER_MS;
         for job in add {
             if admit(id, &occupancy, job) {
                 position = floor.max(position + 1);

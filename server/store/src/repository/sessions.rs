@@ -430,7 +430,9 @@ fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec
     }
     // Sort here, because `ORDER BY` could make the planner choose the primary key and read every
     // subscription.
-    subscriptions.values_mut().for_each(|all| all.sort_by_key(|subscription| subscription.number));
+    for list in subscriptions.values_mut() {
+    list.sort_by_key(|subscription| subscription.number);
+    }
 
     let session = |row: &Row| {
         Ok(Session {

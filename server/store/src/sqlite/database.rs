@@ -94,7 +94,7 @@ impl Sqlite {
     pub fn lock_exclusive(dir: &Path) -> Result<impl Sized, Error> {
         let files = Files::new(dir);
         let in_use =
-            || Error::new(ErrorKind::InUse, format!("a running server uses {}", files.database.display()));
+            || Error::new(ErrorKind::InUse, format!("{} is in use by a running server", files.database.display()));
         let guard = WriteLock::open(&files)?.acquire(Duration::ZERO).map_err(|_| in_use())?;
         let slot = Slot::acquire(&files, &guard)?;
         if !slot.is_alone(&files, &guard) {
@@ -190,7 +190,7 @@ impl Sqlite {
                 Box::new(transaction).commit()
             });
             if let Err(error) = result {
-                log::debug!("cannot merge the staged messages: {error}");
+                log::debug!("cannot merge staged messages: {error}");
             }
         }
     }
@@ -205,7 +205,7 @@ impl Sqlite {
             let is_busy: bool = self.connection.query_row(restart, [], |row| row.get(0))?;
             if is_busy && durability == Durability::Sync {
                 let busy = rusqlite::ffi::Error::new(rusqlite::ffi::SQLITE_BUSY);
-                let message = "a long read keeps the log from being written anew after the disk failed";
+                let message = "a long-running read is blocking write-ahead log recovery after an I/O error";
                 return Err(rusqlite::Error::SqliteFailure(busy, Some(message.to_owned())));
             }
             self.writer.needs_wal_reset = is_busy;
@@ -270,9 +270,8 @@ impl Database for Sqlite {
         if !self.is_alone()? {
             return self.checkpoint();
         }
-        let finish = |_: &rusqlite::Row<'_>| Ok(());
-        let finished = self.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], finish);
-        finished.map_err(|error| self.writer.files.convert_error(error))
+        let result = self.connection.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(()));
+        result.map_err(|error| self.writer.files.convert_error(error))
     }
 
     fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error> {
@@ -299,7 +298,7 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Connection::open_with_flags(&files.database, flags)?;
     if connection.is_readonly("main")? {
-        let message = format!("this user may not write {}", files.database.display());
+        let message = format!("permission denied: cannot write to {}", files.database.display());
         return Err(Error::new(ErrorKind::Io, message));
     }
     connection.busy_timeout(BUSY_TIMEOUT)?;
@@ -359,8 +358,7 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
     let orphans: i64 = connection.query_row(select, [], |row| row.get(0))?;
     if orphans > 0 {
         let message = format!(
-            "the channels of at least {orphans} messages are lost; copy what you need from the table message, then \
-             discard them for good with DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"
+            "at least {orphans} messages belong to channels that no longer exist; copy what you need from the table message, then discard them permanently with DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"
         );
         return Err(Error::new(ErrorKind::Corrupt, message));
     }
@@ -370,7 +368,7 @@ pub(super) fn check_consistency(connection: &Connection) -> Result<(), Error> {
 fn check_integrity(connection: &Connection, pragma: &str) -> Result<(), Error> {
     let result: String = connection.query_row(pragma, [], |row| row.get(0))?;
     if result != "ok" {
-        return Err(Error::new(ErrorKind::Corrupt, format!("the database is damaged: {result}")));
+        return Err(Error::new(ErrorKind::Corrupt, format!("the database is corrupt: {result}")));
     }
     Ok(())
 }
@@ -383,12 +381,12 @@ pub(crate) fn check_compatibility(connection: &Connection, files: &Files) -> Res
     let application: i32 = connection.query_row("PRAGMA application_id", [], |row| row.get(0))?;
     let tables: i64 = connection.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get(0))?;
     if application != APPLICATION_ID && (application != 0 || version != 0 || tables != 0) {
-        let message = format!("{path} belongs to another program: move it, or choose another data folder");
+        let message = format!("{path} belongs to another program; move it or choose a different data directory");
         return Err(Error::new(ErrorKind::Other, message));
     }
     if version > LATEST_VERSION {
         let message = format!(
-            "{path} was written by a newer Hubbub (its version is {version}, this server knows {}): install that one",
+            "{path} was written by a newer version of Hubbub (schema version {version}, this server supports up to {}); upgrade the server",
             LATEST_VERSION
         );
         return Err(Error::new(ErrorKind::Other, message));

@@ -51,7 +51,7 @@ impl Files {
             .open(self.companion(".suspect"))
             .and_then(|mut file| file.write_all(reason.as_bytes()))
         {
-            log::warn!("cannot note that the database is damaged: {error}");
+            log::warn!("cannot mark the database as corrupt: {error}");
         }
     }
 

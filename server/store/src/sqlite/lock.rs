@@ -87,7 +87,7 @@ impl WriteLock {
         let holder =
             self.holder().map_or_else(|| "another process".to_owned(), |pid| format!("process {pid}"));
         let message = format!(
-            "{holder} has held the write lock {} for {} s; if it is suspended or an older version, resume or stop it",
+            "{holder} has held the write lock {} for {} s; it may be suspended or an older version, so resume or stop it",
             self.path.display(),
             timeout.as_secs()
         );
@@ -139,7 +139,7 @@ impl Slot {
     /// Acquires the lowest free slot.
     pub(super) fn acquire(files: &Files, _: &WriteGuard) -> Result<Slot, Error> {
         let free = (0..MAX_SLOTS).find_map(|index| Slot::try_acquire(files, index).transpose());
-        free.unwrap_or_else(|| Err(Error::new(ErrorKind::InUse, format!("{MAX_SLOTS} servers use this database"))))
+        free.unwrap_or_else(|| Err(Error::new(ErrorKind::InUse, format!("too many servers are using this database (at most {MAX_SLOTS})"))))
     }
 
     /// Returns `true` if all other slots are free. Requires the write lock, because probing briefly

@@ -41,8 +41,7 @@ impl Sqlite {
         for table in TABLES.iter().filter(|table| !ALWAYS_USED.contains(table)) {
             if copy.connection.prepare(&format!("SELECT * FROM {table}"))?.exists([])? {
                 let message = format!(
-                    "it was already upgraded, and has rows in the table {table}, which cannot be merged. Make it the target \
-                     with --data-dir, or merge a backup from before the upgrade"
+                    "the source was already upgraded and has rows in the table {table}, which cannot be merged; make it the target with --data-dir, or merge a backup from before the upgrade"
                 );
                 return Err(Error::new(ErrorKind::Other, message));
             }
@@ -58,8 +57,7 @@ impl Sqlite {
                 return Ok(false);
             };
             let message = format!(
-                "it has the same server number as the file from {earlier}, so one is probably a copy of the other, and \
-                 their message ids would collide. Move its channels with `hubbub history --export` and `hubbub import`"
+                "the source has the same server number as the database from {earlier} and is probably a copy, so message ids would collide; move its channels with `hubbub history --export` and `hubbub import`"
             );
             return Err(Error::new(ErrorKind::Other, message));
         }

@@ -34,7 +34,7 @@ impl SqliteReader {
             OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(&files.database, flags).map_err(|error| {
             let path = files.database.display();
-            Error::new(Error::from(error).kind, format!("cannot open {path}: is this the data folder?"))
+            Error::new(Error::from(error).kind, format!("cannot open {path}: is this the data directory?"))
         })?;
         connection.busy_timeout(BUSY_TIMEOUT)?;
         connection.pragma_update(None, "mmap_size", 0)?;

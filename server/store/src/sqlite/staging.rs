@@ -83,8 +83,8 @@ impl SqliteTransaction<'_> {
         for record in records {
             let Record { hlc, seq, at_ms, from, headers, reply, .. } = *record;
             let origin = self.writer.origin_id(self.connection, record.origin)?;
-            let (server, (is_json, payload, payload_bytes)) =
-                (record.server.unwrap_or(self.writer.server), to_columns(record.payload));
+            let server = record.server.unwrap_or(self.writer.server);
+            let (is_json, payload, payload_bytes) = to_columns(record.payload);
             let (hlc, seq) = (hlc as i64, seq as i64);
             insert.execute(params![
                 published,

@@ -122,7 +122,7 @@ impl<'a> SqliteTransaction<'a> {
     /// Runs `work` unless the transaction has failed, and marks the transaction as failed on error.
     pub(crate) fn run<T>(&mut self, work: impl FnOnce(&mut Self) -> SqliteResult<T>) -> Result<T, Error> {
         if self.state == State::Failed {
-            return Err(Error::new(ErrorKind::Other, "the transaction has failed: begin another"));
+            return Err(Error::new(ErrorKind::Other, "the transaction was aborted by an earlier error"));
         }
         work(self).map_err(|error| {
             self.state = State::Failed;
@@ -307,9 +307,10 @@ impl Transaction for SqliteTransaction<'_> {
     }
 
     fn flush_channel(&mut self, name: &str) -> Result<(), Error> {
-        if self.run(|this| {
-            Ok(this.writer.channels.find(this.connection, name)?.is_some_and(|cached| !cached.is_durable))
-        })? {
+        let is_non_durable = self.run(|this| {
+        Ok(this.writer.channels.find(this.connection, name)?.is_some_and(|cached| !cached.is_durable))
+        })?;
+        if is_non_durable {
             self.run(|this| this.merge_staged(Some(name)))?;
         }
         self.run(|this| this.writer.channels.flush(this.connection))?;

@@ -36,9 +36,9 @@ fn arguments_are_parsed_in_order() {
 #[test]
 fn parse_errors_describe_correct_usage() {
     let parse_error = |line: &str| parse(line).expect_err(line).to_string();
-    assert_eq!(parse_error("publish ops"), "bad-argument: publish needs data: publish CHANNEL TEXT…");
-    assert!(parse_error("ping 3").starts_with("bad-argument: \"3\" is more than ping takes"));
-    assert!(parse_error("hello bob").starts_with("bad-command: hello is for JSON"));
+    assert_eq!(parse_error("publish ops"), "bad-argument: publish requires data; usage: publish CHANNEL TEXT…");
+    assert!(parse_error("ping 3").starts_with("bad-argument: unexpected argument \"3\" for ping"));
+    assert!(parse_error("hello bob").starts_with("bad-command: hello is available only in JSON"));
     assert!(parse_error("quiet maybe off").starts_with("bad-argument"));
     assert!(parse("QUIET off").is_ok_and(|c| c.spec.op == Op::Quiet));
 }
@@ -68,7 +68,7 @@ fn help_fits_into_80_columns() {
         );
         assert!(render(std::slice::from_ref(help)).lines().all(|line| line.chars().count() <= 80));
     }
-    assert!(list.contains("\n  ping                       ask for a sign of life\n"), "{list}");
+    assert!(list.contains("\n  ping                       check that the server responds\n"), "{list}");
 }
 
 /// Classifies a line by its prefix, as a script would.

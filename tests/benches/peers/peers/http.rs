@@ -127,7 +127,9 @@ pub fn push_frame(parts: &[&[u8]], out: &mut Vec<u8>) {
     out.extend_from_slice(&[0x81, 0x80 | 126]);
     out.extend_from_slice(&(length as u16).to_be_bytes());
     out.extend_from_slice(&[0; 4]);
-    parts.iter().for_each(|part| out.extend_from_slice(part));
+    for part in parts {
+        out.extend_from_slice(part);
+    }
 }
 
 struct Http {

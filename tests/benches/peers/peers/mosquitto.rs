@@ -132,7 +132,9 @@ impl PersistentSession for Mqtt {
             let topic = usize::from(u16::from_be_bytes(*unit.get(head..)?.first_chunk::<2>()?));
             unit.get(head + 2 + topic..)?.first_chunk::<2>()
         };
-        packet_id().map(|id| push_packet(PUBACK, &[id], out)).is_some()
+        let Some(id) = packet_id() else { return false };
+        push_packet(PUBACK, &[id], out);
+        true
     }
 }
 

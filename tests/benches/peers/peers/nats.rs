@@ -23,7 +23,7 @@ pub const PEER: Peer = Peer {
 
 pub const TLS_PEER: Peer = Peer {
     key: "nats-tls",
-    install: "handshake_first came with nats-server 2.10",
+    install: "handshake_first requires nats-server 2.10",
     features: &[Feature::Tls],
     min_version: [2, 10],
     ..PEER
@@ -32,7 +32,7 @@ pub const TLS_PEER: Peer = Peer {
 pub const SYNCED_PEER: Peer = Peer {
     key: "jetstream",
     title: "JetStream, sync_interval: always",
-    install: "sync_interval came with nats-server 2.10",
+    install: "sync_interval requires nats-server 2.10",
     configure: |command, launch| configure_jetstream(command, launch, "sync_interval: always"),
     features: &[Feature::Durable],
     min_version: [2, 10],

@@ -123,7 +123,9 @@ impl Protocol for Redis {
 impl DurablePublish for Redis {
     fn store(&self, _client: usize, channel: &str, payload: &[u8], out: &mut Vec<u8>) {
         out.extend_from_slice(b"*5\r\n$4\r\nXADD\r\n");
-        [channel.as_bytes(), b"*", b"data", payload].iter().for_each(|part| push_bulk(part, out));
+        for part in [channel.as_bytes(), b"*", b"data", payload] {
+            push_bulk(part, out);
+        }
     }
 
     fn is_stored(&self, unit: &[u8]) -> bool {

@@ -39,7 +39,7 @@ impl Bench<'_> {
         let start = Instant::now();
         let mut arrived = false;
         while !arrived {
-            ensure!(start.elapsed() < TIMEOUT, "the servers have not met after {} s", TIMEOUT.as_secs());
+            ensure!(start.elapsed() < TIMEOUT, "servers are not linked after {} s", TIMEOUT.as_secs());
             self.net.conns[receiver + 1].send_all(&probe)?;
             std::thread::sleep(PROBE_INTERVAL);
             self.net.wait(Some(Duration::ZERO))?;

@@ -46,7 +46,7 @@ impl Bench<'_> {
             if elapsed < duration {
                 requests.clear();
                 while *sent - *received < in_flight {
-                    let stamp = payload.first_chunk_mut().expect("a payload starts with its stamp");
+                    let stamp = payload.first_chunk_mut().expect("payload is shorter than its stamp");
                     write_stamp(stamp, 0, *sent);
                     request_reply.request(*sent, &payload, &mut requests);
                     *sent += 1;
@@ -57,7 +57,7 @@ impl Bench<'_> {
             }
             ensure!(
                 elapsed < duration + TIMEOUT,
-                "{received} of {sent} requests were answered, then none; the caller was told: {unexpected:?}"
+                "timed out with {received} of {sent} responses; last unexpected input: {unexpected:?}"
             );
             self.net.wait(Some(Duration::from_millis(50)))?;
             responses.clear();
@@ -67,10 +67,10 @@ impl Bench<'_> {
                         request_reply.respond(unit, &mut responses);
                     } else if let Some(payload) = request_reply.response_payload(unit) {
                         let stamp = payload.first_chunk().and_then(read_stamp);
-                        let (_, seq) = stamp.context("an answer without its stamp")?;
+                        let (_, seq) = stamp.context("response has no stamp")?;
                         ensure!(
                             seq < *sent && payload[STAMP_LEN..] == *filler,
-                            "not what was asked: {payload:?}"
+                            "response does not match a request: {payload:?}"
                         );
                         *received += 1;
                     } else {

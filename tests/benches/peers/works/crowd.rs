@@ -41,20 +41,20 @@ impl Bench<'_> {
     fn time_fan_out(&mut self, clients: usize, n: u64) -> Result<f64> {
         let protocol = self.protocol;
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
-        write_stamp(payload.first_chunk_mut().expect("a payload starts with its stamp"), 0, n);
+        write_stamp(payload.first_chunk_mut().expect("payload is shorter than its stamp"), 0, n);
         let mut bytes = Vec::new();
         protocol.publish(&channel_name(0), &payload, &mut bytes);
         let arrived = std::cell::Cell::new(0);
         let start = Instant::now();
         self.net.conns[0].send_all(&bytes)?;
         self.net.run_until(
-            "one message to all",
+            "fan-out to all clients",
             TIMEOUT,
             &mut self.buffer,
             |_, conn, data| {
                 super::for_each_unit(protocol, conn, data, |_, unit| {
                     let Some(received) = protocol.payload(unit) else { return Ok(()) };
-                    ensure!(received == payload, "not the payload sent");
+                    ensure!(received == payload, "payload mismatch");
                     arrived.set(arrived.get() + 1);
                     Ok(())
                 })

@@ -53,7 +53,7 @@ impl Bench<'_> {
                 arrivals.advance(&mut self.net, self.deployment.first().addr, protocol, now)?;
             }
             if sent < count && now >= due(sent) {
-                let stamp = payload.first_chunk_mut().expect("a payload starts with its stamp");
+                let stamp = payload.first_chunk_mut().expect("payload is shorter than its stamp");
                 write_stamp(stamp, 0, first_seq + sent);
                 bytes.clear();
                 protocol.publish(&channel_name(0), &payload, &mut bytes);
@@ -63,7 +63,7 @@ impl Bench<'_> {
             let pending = arrivals.as_ref().map_or(0, |a| a.pending());
             ensure!(
                 now < due(count) + TIMEOUT,
-                "{} of {count} messages arrived, {pending} clients are not in",
+                "timed out with {} of {count} messages received and {pending} clients not subscribed",
                 micros.len()
             );
             self.net.wait(Some(Duration::ZERO))?;
@@ -76,8 +76,8 @@ impl Bench<'_> {
                     }
                     let Some(payload) = protocol.payload(unit) else { return Ok(()) };
                     let stamp = payload.first_chunk().and_then(read_stamp);
-                    let (_, seq) = stamp.context("a message without its stamp")?;
-                    ensure!(seq == first_seq + micros.len() as u64, "message {seq} is not the next one");
+                    let (_, seq) = stamp.context("message has no stamp")?;
+                    ensure!(seq == first_seq + micros.len() as u64, "message {seq} is out of sequence");
                     micros.push((now - due(seq - first_seq)).as_secs_f64() * 1e6);
                     Ok(())
                 })

@@ -512,7 +512,9 @@ impl Bench<'_> {
         encode_setup: impl Fn(usize, &mut Vec<u8>),
     ) -> Result<()> {
         let protocol = self.protocol;
-        let (mut dialed, ready, first) = (0, Cell::new(0), self.net.conns.len());
+        let first = self.net.conns.len();
+        let ready = Cell::new(0);
+        let mut dialed = 0;
         // The setup that each client sends once its handshake is complete.
         let deferred_setup = RefCell::new(Vec::<Option<Vec<u8>>>::new());
         self.net.run_until(

@@ -19,16 +19,18 @@ impl Bench<'_> {
     /// Publishes for `duration`, waits for the remaining responses, and returns the number of
     /// completed requests.
     fn post_for(&mut self, clients: usize, keep_alive: bool, duration: Duration) -> Result<u64> {
-        let (protocol, addr) = (self.protocol, self.publisher_addr());
+        let protocol = self.protocol;
+        let addr = self.publisher_addr();
         let mut payload = [&[0; STAMP_LEN][..], &filler(PAYLOAD_LEN)].concat();
-        let (mut idle, mut publish): (Vec<usize>, _) = ((0..clients).collect(), Vec::new());
+        let mut idle: Vec<usize> = (0..clients).collect();
+        let mut publish = Vec::new();
         let (mut sent, mut completed) = (0, 0);
         let start = Instant::now();
         loop {
             if start.elapsed() < duration {
                 for client in idle.drain(..) {
                     write_stamp(
-                        payload.first_chunk_mut().expect("a payload starts with its stamp"),
+                        payload.first_chunk_mut().expect("payload is shorter than its stamp"),
                         client,
                         sent,
                     );
@@ -45,13 +47,13 @@ impl Bench<'_> {
             }
             ensure!(
                 start.elapsed() < duration + TIMEOUT,
-                "{completed} of {sent} publishes were answered, then none"
+                "timed out with {completed} of {sent} responses"
             );
             self.net.wait(Some(Duration::from_millis(50)))?;
             self.net.read_ready(&mut self.buffer, |client, conn, data| {
                 super::for_each_unit(protocol, conn, data, |_, unit| {
                     let text = String::from_utf8_lossy(unit);
-                    ensure!(text.starts_with("HTTP/1.1 20"), "not published: {text:?}");
+                    ensure!(text.starts_with("HTTP/1.1 20"), "publish failed: {text:?}");
                     completed += 1;
                     idle.push(client);
                     Ok(())

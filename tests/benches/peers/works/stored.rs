@@ -46,7 +46,7 @@ impl Bench<'_> {
     pub fn durable(mut self, durable_publish: &dyn DurablePublish, clients: usize) -> Result<Vec<Sample>> {
         ensure!(
             !self.deployment.first().is_in_memory()?,
-            "the folder for temporary files is in memory: set TMPDIR to one on a disk"
+            "the temporary directory is on tmpfs; set TMPDIR to a directory on disk"
         );
         let name = |n| format!("w{n:03}");
         self.connect(self.publisher_addr(), clients, clients, name, |n, out| durable_publish.prepare(n, out))?;
@@ -65,7 +65,7 @@ impl Bench<'_> {
         let Progress { mut micros, sent, .. } = progress;
         let (wall, sample) = measurement.finish(self.deployment, micros.len() as u64)?;
         let (bytes, min_bytes) = (self.deployment.first().bytes_on_disk()?, (sent * PAYLOAD_LEN) as u64);
-        ensure!(bytes >= min_bytes, "{sent} messages are said to be stored, in {bytes} bytes");
+        ensure!(bytes >= min_bytes, "{sent} messages were acknowledged, but only {bytes} bytes are on disk");
         let values =
             [micros.len() as f64 / wall, percentile(&mut micros, 0.5), percentile(&mut micros, 0.99)];
         Ok(values.map(|value| Sample { value, ..sample }).to_vec())
@@ -79,7 +79,8 @@ impl Bench<'_> {
         let mut progress = Progress { in_flight: vec![None; clients], session: Some(persistent_session), ..Progress::default() };
         self.publish_for(persistent_session, &mut progress, Duration::from_secs_f64(self.seconds / 5.0))?;
 
-        let (measurement, before) = (Measurement::start(self.deployment)?, progress.sent);
+        let measurement = Measurement::start(self.deployment)?;
+        let before = progress.sent;
         self.publish_for(persistent_session, &mut progress, Duration::from_secs_f64(self.seconds))?;
         let messages = progress.sent - before;
         let (wall, sample) = measurement.finish(self.deployment, messages as u64)?;
@@ -103,7 +104,7 @@ impl Bench<'_> {
                 // A server would drop messages if the session fell far behind.
                 let capacity = (2 * progress.in_flight.len()).saturating_sub(progress.backlog());
                 for client in idle.drain(..capacity.min(idle.len())) {
-                    let stamp = payload.first_chunk_mut().expect("a payload starts with its stamp");
+                    let stamp = payload.first_chunk_mut().expect("payload is shorter than its stamp");
                     write_stamp(stamp, client, progress.sent as u64);
                     let channel = format!("{prefix}{:03}", progress.sent % CHANNELS);
                     publish.clear();
@@ -118,7 +119,7 @@ impl Bench<'_> {
             }
             ensure!(
                 elapsed < duration + TIMEOUT,
-                "{waiting} of {} messages are not stored; the clients were told: {unexpected:?}",
+                "timed out with {waiting} of {} messages unacknowledged; last unexpected input: {unexpected:?}",
                 progress.sent
             );
             self.net.wait(Some(Duration::from_millis(50)))?;
@@ -135,7 +136,7 @@ impl Bench<'_> {
                         return Ok(());
                     }
                     let Some(sent_at) = progress.in_flight[client].take() else {
-                        anyhow::bail!("an answer to nothing: {:?}", String::from_utf8_lossy(unit));
+                        anyhow::bail!("unexpected acknowledgment: {:?}", String::from_utf8_lossy(unit));
                     };
                     progress.micros.push(sent_at.elapsed().as_secs_f64() * 1e6);
                     idle.push(client);

@@ -108,7 +108,9 @@ impl Bench<'_> {
         self.wait_linked(false)?;
         let mut filler = filler(config.payload);
         if config.is_binary {
-            filler.iter_mut().for_each(|byte| *byte |= 0x80);
+            for byte in &mut filler {
+                *byte |= 0x80;
+            }
         }
         let script =
             |n| Script::new(protocol, n, &filler, (0..config.channels).map(|k| channel_name(config.target(k).0)));
@@ -165,7 +167,7 @@ impl Bench<'_> {
             }
             ensure!(
                 progress.0.elapsed() < TIMEOUT,
-                "{} of {} deliveries arrived, then nothing for {} s; a publisher was told: {:?}",
+                "received {} of {} deliveries, then no progress for {} s; last unexpected input: {:?}",
                 state.received,
                 state.issued() * state.fan_out,
                 TIMEOUT.as_secs(),
@@ -227,11 +229,15 @@ impl State {
         let mut expected = vec![0; config.subscribers];
         for script in &self.scripts {
             if config.channels == 1 || config.subscribers == 0 {
-                expected.iter_mut().for_each(|n| *n += script.issued);
+                for count in &mut expected {
+                    *count += script.issued;
+                }
                 continue;
             }
             let laps = script.issued / config.channels as u64;
-            expected.iter_mut().for_each(|n| *n += laps * config.channels_per_subscriber() as u64);
+            for count in &mut expected {
+                *count += laps * config.channels_per_subscriber() as u64;
+            }
             for k in 0..(script.issued % config.channels as u64) as usize {
                 expected[config.target(k).1] += 1;
             }
@@ -239,7 +245,7 @@ impl State {
         for (n, (counter, expected)) in self.counters.iter().zip(&expected).enumerate() {
             ensure!(
                 counter.count == *expected,
-                "subscriber {n} has {} of {expected} messages",
+                "subscriber {n} received {} of {expected} messages",
                 counter.count
             );
             ensure!(counter.samples > 0 || *expected < 100, "no message of subscriber {n} could be sampled");

@@ -300,7 +300,9 @@ impl Ledger {
 
         self.round += 1;
         self.last_received.clear();
-        self.items.values_mut().for_each(|item| item.lagging.clear());
+        for item in self.items.values_mut() {
+            item.lagging.clear();
+        }
         while let Some(oldest) = self.items.first_entry() {
             if oldest.get().round + RETAINED_ROUNDS > self.round {
                 break;

@@ -78,7 +78,7 @@ fn run(store: Backend) {
     let token = operator.call("token create ann").json()["token"].as_str().unwrap().to_owned();
     for slot in 0..ledger::SERVERS {
         let login = || rig.hub(slot).client(hubbub_tests::Encoding::Json).call(&format!("login {token}"));
-        wait::until("the token to be known", || login().raw_json().get("ok").map(drop));
+        wait::until("the token to be accepted", || login().raw_json().get("ok").map(drop));
     }
     let workload = Workload::new(&journal, rig.addrs, token);
 
@@ -113,7 +113,9 @@ fn run(store: Backend) {
         if violations.0.is_empty() {
             std::fs::remove_file(&path).unwrap();
         } else {
-            violations.0.iter().for_each(|violation| journal.comment(format_args!("{violation:?}")));
+            for violation in &violations.0 {
+                journal.comment(format_args!("{violation:?}"));
+            }
             rig.save_logs(&journal);
             let failure = format!(
                 "round {round}: {plan:?}\n{}the transcript is in {}\n\n",
@@ -127,12 +129,12 @@ fn run(store: Backend) {
             break;
         }
     }
-    assert!(failures.is_empty(), "promises were broken with HUBBUB_SEED={seed}:\n{failures}");
+    assert!(failures.is_empty(), "guarantees were violated with HUBBUB_SEED={seed}:\n{failures}");
 }
 
 /// Waits until every acknowledged item is confirmed and no further deliveries are possible.
 fn wait_for_recovery(workload: &Workload<'_>, journal: &Journal) {
-    journal.comment(format_args!("settling"));
+    journal.comment(format_args!("waiting for recovery"));
     journal.ledger().reverify();
     let mut audit = Ok(false);
     let recovered = wait::within(RECOVERY_TIMEOUT, || {

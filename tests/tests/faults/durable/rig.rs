@@ -98,14 +98,16 @@ impl Rig {
             sqlite_lock: None,
             dir: tempfile::tempdir().unwrap(),
         };
-        (0..SERVERS).for_each(|slot| rig.start_server(slot, journal));
+        for slot in 0..SERVERS {
+            rig.start_server(slot, journal);
+        }
         rig.wait_joined();
         Some(rig)
     }
 
     /// Returns the running server of a slot.
     pub fn hub(&self, slot: usize) -> &Hub {
-        self.hubs[slot].as_ref().expect("it runs")
+        self.hubs[slot].as_ref().expect("slot has no running server")
     }
 
     /// Injects the faults. On return, all servers are running and no clock is skewed.
@@ -136,15 +138,17 @@ impl Rig {
 
     /// Copies the logs of the running servers to the journal.
     pub fn save_logs(&self, journal: &Journal) {
-        self.hubs.iter().flatten().for_each(|hub| save_log(hub, journal));
+        for hub in self.hubs.iter().flatten() {
+            save_log(hub, journal);
+        }
     }
 
     fn begin(&mut self, fault: Fault, journal: &Journal) {
         match (fault, &mut self.postgres) {
             (Fault::Replace(slot), _) => {
-                let mut hub = self.hubs[slot].take().expect("it runs");
+                let mut hub = self.hubs[slot].take().expect("slot has no running server");
                 save_log(&hub, journal);
-                assert!(hub.is_running(), "a server has ended by itself");
+                assert!(hub.is_running(), "server exited unexpectedly");
                 hub.kill();
             }
             (Fault::Freeze(slot), _) => self.hub(slot).process().pause(),
@@ -196,5 +200,5 @@ impl Rig {
 }
 
 fn save_log(hub: &Hub, journal: &Journal) {
-    journal.comment(format_args!("the log of {}:\n{}", hub.origin(), hub.log()));
+    journal.comment(format_args!("log of {}:\n{}", hub.origin(), hub.log()));
 }

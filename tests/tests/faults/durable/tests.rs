@@ -26,10 +26,10 @@ const INVALID: &[(Promise, &str)] = &[
     (ledger::ATTACHMENT, "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2, settle, reverify"),
     // Accepted by the revoking server, by a new server, indefinitely, and after all servers have
     // rejected it.
-    (ledger::REVOKED, "revoked 1 s0, accepted 1 0 s0, refused-by-all 1"),
-    (ledger::REVOKED, "revoked 1 s0, starting 1 s3, accepted 1 1 s3, refused-by-all 1"),
-    (ledger::REVOKED, "revoked 1 s0, refused 1 0 s0, refused 1 1 s1, accepted 1 2 s2"),
-    (ledger::REVOKED, "revoked 1 s0, refused-by-all 1, settle, accepted 1 2 s2"),
+    (ledger::REVOKED, "revoked 1 s0, accepted 1 0 s0, rejected-by-all 1"),
+    (ledger::REVOKED, "revoked 1 s0, starting 1 s3, accepted 1 1 s3, rejected-by-all 1"),
+    (ledger::REVOKED, "revoked 1 s0, rejected 1 0 s0, rejected 1 1 s1, accepted 1 2 s2"),
+    (ledger::REVOKED, "revoked 1 s0, rejected-by-all 1, settle, accepted 1 2 s2"),
 ];
 
 const VALID: &[&str] = &[
@@ -38,7 +38,7 @@ const VALID: &[&str] = &[
     "Schedule 1, fired 1 7, fired 1 7, Cancellation 2",
     "mqtt-received 1, Mqtt 1, mqtt-received 1",
     "uploaded 1, downloaded 1 0, downloaded 1 1, downloaded 1 2",
-    "revoked 1 s0, accepted 1 2 s2, refused-by-all 1",
+    "revoked 1 s0, accepted 1 2 s2, rejected-by-all 1",
 ];
 
 fn parse_facts(step: &str) -> Vec<Fact> {
@@ -60,14 +60,15 @@ fn parse_facts(step: &str) -> Vec<Fact> {
         "downloaded" => Fact::Downloaded { id: id(), slot: number(2) },
         "damaged" => Fact::Damaged { id: id(), slot: number(2) },
         "revoked" => Fact::Revoked { id: id(), secret: "tk".into(), server: words[2].into() },
-        "accepted" | "refused" => login(number(2), words[3].into()),
-        "refused-by-all" => return (0..3).map(|slot| login(slot, format!("s{slot}"))).collect(),
+        "accepted" | "rejected" => login(number(2), words[3].into()),
+        "rejected-by-all" => return (0..3).map(|slot| login(slot, format!("s{slot}"))).collect(),
         name => Fact::Acknowledged(*KINDS.iter().find(|kind| format!("{kind:?}") == name).unwrap(), id()),
     }]
 }
 
 fn violated_by(history: &str) -> BTreeSet<Promise> {
-    let (mut ledger, now) = (Ledger::default(), Time::ZERO);
+    let mut ledger = Ledger::default();
+    let now = Time::ZERO;
     for step in format!("starting 0 s0, starting 1 s1, starting 2 s2, {history}, settle").split(", ") {
         match step {
             "settle" => ledger.finish_round(now),
@@ -84,7 +85,7 @@ fn every_violation_is_detected() {
         assert_eq!(violated_by(history), BTreeSet::from([*promise]), "{history}");
     }
     for promise in ledger::ALL {
-        assert!(INVALID.iter().any(|(violated, _)| violated == promise), "no record breaks {promise:?}");
+        assert!(INVALID.iter().any(|(violated, _)| violated == promise), "no history violates {promise:?}");
     }
 }
 

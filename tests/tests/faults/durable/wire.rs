@@ -54,7 +54,7 @@ impl Mqtt {
             packet(0x10, &[&text("MQTT"), &[4, flags, 0, 0], &text(client_id), &text(""), &text(token)]);
         match mqtt.request(&connect)? {
             (0x20, body) if body[1] == 0 => Ok(Mqtt { is_resumed: body[0] == 1, ..mqtt }),
-            other => Err(io::Error::other(format!("refused: {other:?}"))),
+            other => Err(io::Error::other(format!("connection refused: {other:?}"))),
         }
     }
 
@@ -75,7 +75,7 @@ impl Mqtt {
     /// Passes the payload of the next message to `handle`, and then acknowledges it.
     pub fn receive(&mut self, handle: impl FnOnce(&str)) -> io::Result<()> {
         let (kind, body) = self.read()?;
-        assert_eq!(kind & 0xf6, 0x32, "a PUBLISH with QoS 1");
+        assert_eq!(kind & 0xf6, 0x32, "expected a PUBLISH with QoS 1");
         let (packet_id, payload) = body[2 + usize::from(body[1])..].split_at(2);
         handle(std::str::from_utf8(payload).unwrap());
         self.stream.write_all(&packet(0x40, &[packet_id]))
@@ -89,7 +89,7 @@ impl Mqtt {
     fn read(&mut self) -> io::Result<(u8, Vec<u8>)> {
         let mut head = [0; 2];
         self.stream.read_exact(&mut head)?;
-        assert!(head[1] < 0x80, "the workload's packets are short");
+        assert!(head[1] < 0x80, "expected a one-byte remaining length");
         let mut body = vec![0; head[1].into()];
         self.stream.read_exact(&mut body)?;
         Ok((head[0], body))

@@ -49,7 +49,9 @@ impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.workload.is_producing.store(false, Ordering::Relaxed);
         self.workload.is_consuming.store(false, Ordering::Relaxed);
-        self.consumers.drain(..).for_each(|client| drop(block_on(client.close())));
+        for client in self.consumers.drain(..) {
+            let _ = block_on(client.close());
+        }
     }
 }
 
@@ -73,7 +75,7 @@ impl<'a> Workload<'a> {
                 let (worker, config) =
                     (self.client(slot), ConsumerConfig { max_in_flight: 8, ack_timeout: ACK_TIMEOUT, max_attempts: 1_000 });
                 guard.consumers.push(worker.clone());
-                let jobs = wait::until("a membership", || {
+                let jobs = wait::until("the worker to join its group", || {
                     block_on(worker.subscribe_jobs("workers", ["jobs.>"], config.clone())).ok()
                 });
                 scope.spawn(move || self.worker(&worker, jobs));
@@ -96,7 +98,9 @@ impl<'a> Workload<'a> {
             let producers = self.spawn_producers(scope, rng);
             faults();
             self.is_producing.store(false, Ordering::Relaxed);
-            producers.into_iter().for_each(|producer| producer.join().unwrap());
+            for producer in producers {
+                producer.join().unwrap();
+            }
             recovery();
         });
     }
@@ -267,7 +271,7 @@ impl<'a> Workload<'a> {
                 }
                 let record = |payload: &str| self.journal.record(Fact::MqttReceived(payload.parse().unwrap()));
                 let _ = (0..rng.u32(1..60)).try_for_each(|_| device.receive(record));
-                self.journal.comment(format_args!("the MQTT device is away"));
+                self.journal.comment(format_args!("the MQTT device is offline"));
             }
             thread::sleep(Duration::from_millis(rng.u64(..700)));
         }

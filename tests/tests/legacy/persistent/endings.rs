@@ -19,7 +19,7 @@ fn idle_connection_receives_close_response() {
         conn.expect_closed();
         assert!(started.elapsed() >= Duration::from_secs(1), "{:?}", started.elapsed());
         let closed = hub.client(Encoding::Json).call("clients closed").json()["clients"][0].clone();
-        assert_eq!(closed["reason"], "timeout: nothing was said for 1 s");
+        assert_eq!(closed["reason"], "timeout: no data received for 1 s");
     }
 }
 
@@ -30,7 +30,7 @@ fn pending_request_suspends_idle_timeout() {
     worker.call("serve slow").ok();
     let mut conn = Connection::open(&hub, Form::Plain);
     conn.send_request("Slow", "null");
-    conn.expect_error(408, "slow did not answer within 5000 ms");
+    conn.expect_error(408, "slow did not respond within 5000 ms");
     conn.assert_alive();
     conn.expect_frame(&Form::Plain.raw_response("Close", "null"));
     conn.expect_closed();

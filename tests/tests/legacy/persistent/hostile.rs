@@ -15,26 +15,26 @@ fn malformed_message_is_rejected_without_disconnecting() {
         let long = format!(r#"{{"{key}":"{}"}}"#, "x".repeat(1000));
         let many: String = (0..20_000).map(|n| format!(r#","k{n}":{n}"#)).collect();
         for (body, fragment) in [
-            ("", "not valid JSON"),
-            ("\0\0\0\0", "not valid JSON"),
-            ("{", "not valid JSON"),
+            ("", "invalid JSON"),
+            ("\0\0\0\0", "invalid JSON"),
+            ("{", "invalid JSON"),
             ("[]", "expected an object"),
             ("null", "expected an object"),
-            ("{}", "need the key"),
-            (r#"{"op":"ping","id":1}"#, "the hub's own commands"),
-            (r#"{"op":"ping","name":"ping-req","py/object":"a.requests.PingRequest"}"#, "own commands"),
-            (&format!(r#"{{"{key}":7}}"#), "is a text"),
-            (&format!(r#"{{"{key}":null}}"#), "is a text"),
-            (&format!(r#"{{"{key}":"a","{key}":"b"}}"#), "appears twice"),
-            (&long, "is a text of at most 400 bytes"),
+            ("{}", "missing key"),
+            (r#"{"op":"ping","id":1}"#, "for native commands"),
+            (r#"{"op":"ping","name":"ping-req","py/object":"a.requests.PingRequest"}"#, "native commands"),
+            (&format!(r#"{{"{key}":7}}"#), "must be a string"),
+            (&format!(r#"{{"{key}":null}}"#), "must be a string"),
+            (&format!(r#"{{"{key}":"a","{key}":"b"}}"#), "duplicate key"),
+            (&long, "must be a string of at most 400 bytes"),
             (&deep, "deep"),
-            (&format!(r#"{{"x":1{many}}}"#), "need the key"),
+            (&format!(r#"{{"x":1{many}}}"#), "missing key"),
         ] {
             conn.send(body);
             conn.expect_error_containing(400, fragment);
         }
         conn.send(b"{\"name\":\"\xff\"}");
-        conn.expect_error(400, "messages are UTF-8, and this one is not");
+        conn.expect_error(400, "message is not valid UTF-8");
         conn.assert_alive();
     }
 }
@@ -45,7 +45,7 @@ fn forms_cannot_be_mixed_on_one_connection() {
     for (form, other) in [(Form::Plain, Form::Pickle), (Form::Pickle, Form::Plain)] {
         let mut conn = Connection::open(&hub, form);
         conn.send(other.request("Ping", "null"));
-        conn.expect_error_containing(400, "as the first had");
+        conn.expect_error_containing(400, "the connection's first frame");
         conn.assert_alive();
     }
 }
@@ -71,7 +71,7 @@ fn malformed_first_frame_gets_persistent_error() {
     let hub = Hub::start();
     let deep = format!(r#"{{"name":"open-req","data":{}}}"#, "[".repeat(1000));
     for (body, fragment) in
-        [(r#"{"name":7}"#, "is a text"), (r#"{"name":"open-req","data":"#, "JSON"), (&deep, "deep")]
+        [(r#"{"name":7}"#, "must be a string"), (r#"{"name":"open-req","data":"#, "JSON"), (&deep, "deep")]
     {
         let mut conn = Connection::connect(&hub, Form::Plain);
         conn.send(body);
@@ -92,7 +92,7 @@ fn large_frame_is_accepted_and_oversized_frame_disconnects() {
         conn.send_request("Echo", &format!("{{{object}}}"));
         conn.expect_frame(&form.response("Echo", &object));
         conn.socket.send((1_u32 << 20 | 1).to_be_bytes());
-        conn.expect_error(413, "a frame may have at most 1048576 bytes, and 1048577 were announced");
+        conn.expect_error(413, "a frame may have at most 1048576 bytes, but its length prefix is 1048577");
         conn.expect_closed();
         // The protocol is native until the first frame is complete, and an oversized frame is never
         // read.
@@ -132,7 +132,7 @@ fn truncated_frame_is_not_executed() {
         let ping = frame(form.request("Ping", "null").as_bytes());
         conn.socket.send(&ping[..ping.len() - 1]);
         conn.socket.shutdown_write();
-        conn.expect_error(400, "the last frame is incomplete, so it was not run");
+        conn.expect_error(400, "the last frame is incomplete and was not executed");
         conn.expect_closed();
     }
 }

@@ -71,7 +71,7 @@ fn cli_works_in_both_forms() {
         let pings = run(&["ping", "--count", "3", "--interval", "0"]);
         let pongs = pings.ok().lines().filter(|line| line.starts_with(&format!("pong from process {pid}: ")));
         assert_eq!(pongs.count(), 3);
-        assert!(pings.ok().contains("3 round trips: least"));
+        assert!(pings.ok().contains("3 round trips: min"));
         let pings = run(&["ping", "--count", "2", "--interval", "0", "--json"]).json();
         assert!(pings.len() == 2 && pings[1]["n"] == 2 && pings[1]["rtt_us"].is_u64());
         let uuid = run(&["uuid", "a", "book"]);
@@ -83,7 +83,7 @@ fn cli_works_in_both_forms() {
         let bench = run(&["bench", "--msgs", "50", "--service", "uuid"]);
         assert!(bench.ok().contains("50 requests to uuid over one connection"), "{bench:?}");
         assert!(bench.ok().contains("took 40 ms or more"), "{bench:?}");
-        assert!(run(&["bench", "--service", "nonsense"]).failed(1).contains("there is no service nonsense"));
+        assert!(run(&["bench", "--service", "nonsense"]).failed(1).contains("no such service: nonsense"));
         assert!(run(&["shutdown"]).failed(1).contains("(403)"));
     }
     let unreachable = hubbub(&hub, ["persistent", "ping", "--at", "127.0.0.1:1", "--timeout", "2s"]);

@@ -92,7 +92,7 @@ fn request_fails_over_when_provider_disconnects() {
         let mut conn = Connection::open(&hub, form);
         conn.send_request("Shout", r#""hi""#);
         // The provider that receives the request disconnects without responding.
-        let chosen = wait::until("one of them to be asked", || {
+        let chosen = wait::until("a provider to receive the request", || {
             workers.iter_mut().position(|worker| !worker.drain_events().is_empty())
         });
         let [a, b] = workers;
@@ -104,9 +104,9 @@ fn request_fails_over_when_provider_disconnects() {
         conn.send_request("Shout", r#""hi""#);
         other.event();
         drop(other);
-        conn.expect_error(503, "all providers of shout are gone without an answer");
+        conn.expect_error(503, "all providers of shout disconnected without responding");
         conn.send_request("Shout", "null");
-        conn.expect_error(503, "all providers of shout are gone");
+        conn.expect_error(503, "all providers of shout have disconnected");
         conn.assert_alive();
     }
 }
@@ -121,7 +121,7 @@ fn request_without_response_times_out() {
         conn.send_request("Slow", "null");
     }
     for conn in &mut conns {
-        conn.expect_error(408, "slow did not answer within 5000 ms");
+        conn.expect_error(408, "slow did not respond within 5000 ms");
         conn.assert_alive();
     }
 }
@@ -200,7 +200,7 @@ fn request_reaches_provider_on_peer() {
     let mut worker = cluster.client(1, Encoding::Json);
     worker.call("serve far").ok();
     let hub = cluster.hub(0);
-    wait::until("the service to be known", || {
+    wait::until("the service to propagate", || {
         let services = hub.client(Encoding::Json).call("services").json()["services"].clone();
         services.as_array()?.iter().any(|s| s["name"] == "far").then_some(())
     });

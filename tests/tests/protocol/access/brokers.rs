@@ -33,8 +33,8 @@ fn assert_permissions(rows: &[Row]) {
     let narrow =
         |permission| format!("root can={permission}=team.>,{permission}=service:>,read-write=lobby,read-write=%24SRV.>");
     let principals = [
-        ("anonymous", "stranger", String::new()),
-        ("no-rules", "stranger", token("target")),
+        ("anonymous", "anonymous", String::new()),
+        ("no-rules", "anonymous", token("target")),
         ("reader", "reader", token("reader")),
         ("read-token", "reader", token(&narrow("read"))),
         ("writer", "writer", token("writer")),

@@ -80,8 +80,8 @@ mod tests {
         let mut tally = Tally::new([("a".to_owned(), 3), ("b".to_owned(), 2)]);
         assert_eq!(tally.record("a", stamp(0)), Some((0, 1)));
         assert_eq!(tally.record("b", stamp(0)), Some((1, 1)));
-        assert_eq!(tally.record("a", stamp(2)), Some((0, 3)), "1 is a hole");
-        assert_eq!(tally.record("a", stamp(1)), None, "too late is out of order");
+        assert_eq!(tally.record("a", stamp(2)), Some((0, 3)), "message 1 is skipped");
+        assert_eq!(tally.record("a", stamp(1)), None, "message 1 is out of order");
         assert_eq!(tally.record("b", stamp(0)), None);
         assert_eq!(tally.record("c", stamp(1)), None);
         assert_eq!(tally.record("b", None), None);

@@ -62,6 +62,6 @@ impl Receiver {
                 reason = show::event_text(&event);
             }
         }
-        reason.unwrap_or_else(|| "the connection ended".into())
+        reason.unwrap_or_else(|| "connection closed".into())
     }
 }

@@ -24,11 +24,11 @@ Examples:
   hubbub bench pub test --subs 1              throughput with one subscriber
   hubbub bench pub test --subs 4 --rate 10k   latency at this rate
   hubbub bench pub test --ack --pubs 8        latency of acknowledged messages
-  hubbub bench sub 'test.>' --msgs 1M         receive what others publish
+  hubbub bench sub 'test.>' --msgs 1M         receive from other publishers
   hubbub bench request echo --callers 4 --in-flight 16
 
-The benchmark's clients need processor time too: run them on another machine to measure the server alone. The \
-exit code is 1 if a message was lost.")]
+The benchmark clients use CPU time too, so run them on another machine to measure the server alone. Exits with 1 \
+if any message is lost.")]
 pub struct BenchArgs {
     #[command(subcommand)]
     kind: BenchCommand,

@@ -80,7 +80,9 @@ struct Benchmark {
 
 /// Runs `hubbub bench pub`.
 pub async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
-    let (mut publishers, mut totals, mut subscribers) = (Vec::new(), Vec::new(), Vec::new());
+    let mut publishers = Vec::new();
+    let mut totals = Vec::new();
+    let mut subscribers = Vec::new();
     for number in 0..args.pubs {
         let client = connect(globals, "pub", number + 1).await?;
         totals.push((client.name(), share(args.msgs, args.pubs, number)));
@@ -132,7 +134,8 @@ async fn publish(bench: Arc<Benchmark>, index: u64, client: Client) -> Result<Pu
     let args = &bench.args;
     let mut events = client.events();
     let mut text = stamp::blank(args.size);
-    let (mut ack_latencies, mut limit) = (Latencies::new(), 0);
+    let mut ack_latencies = Latencies::new();
+    let mut limit = 0;
     for number in 0..share(args.msgs, args.pubs, index) {
         let sent_at = match bench.schedule.due(number * args.pubs + index) {
             Some(due) => {
@@ -190,7 +193,7 @@ async fn wait_for_window(bench: &Benchmark, index: u64, number: u64, limit: u64,
             event = events.next().fuse() => check_event(event)?,
             _ = timeout => {
                 let (size, waited) = (window_size(&bench.args), humantime::format_duration(bench.idle_timeout));
-                let message = format!("a subscriber has received none of the {size} messages under way for {waited}");
+                let message = format!("a subscriber received none of the {size} messages in flight within {waited}");
                 return Err(Failure::new(Exit::Rejected, message));
             }
         }
@@ -209,7 +212,7 @@ fn check_event(event: Option<Event>) -> Result<(), Failure> {
     match event {
         Some(Event::Rejected(error)) => Err(error.into()),
         Some(Event::Disconnected { reason }) => Err(Error::Disconnected { reason }.into()),
-        None => Err(Failure::new(Exit::NoConnection, "the connection ended")),
+        None => Err(Failure::new(Exit::NoConnection, "connection closed")),
         Some(_) => Ok(()),
     }
 }
@@ -224,7 +227,9 @@ struct SubscriberStats {
 
 /// Receives until all messages have arrived, the subscription goes idle or the connection closes.
 async fn receive(bench: Arc<Benchmark>, index: usize, mut receiver: Receiver, client: Client, mut tally: Tally) -> SubscriberStats {
-    let (mut gaps, mut last, mut latencies) = (0, Duration::ZERO, Latencies::new());
+    let mut gaps = 0;
+    let mut last = Duration::ZERO;
+    let mut latencies = Latencies::new();
     let mut idle_periods = 0;
     while !tally.is_complete() {
         match receiver.next().await {
@@ -243,7 +248,7 @@ async fn receive(bench: Arc<Benchmark>, index: usize, mut receiver: Receiver, cl
             Item::Idle if bench.published.load(Ordering::Relaxed) => {
                 idle_periods += 1;
                 if idle_periods > 1 {
-                    print_notice(&format!("subscriber {} has waited long enough", index + 1));
+                    print_notice(&format!("subscriber {} timed out", index + 1));
                     break;
                 }
             }
@@ -287,7 +292,7 @@ fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStat
         if lost > 0 || repeated > 0 {
             let expected = format_count(args.msgs * args.subs);
             error =
-                format!("of {expected} messages {} were lost and {} repeated", format_count(lost), format_count(repeated));
+                format!("of {expected} messages, {} were lost and {} repeated", format_count(lost), format_count(repeated));
         }
     }
     let since = if args.rate.is_some() { "due" } else { "sending" };
@@ -297,6 +302,8 @@ fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStat
 
 fn merge<'a>(histograms: impl Iterator<Item = &'a Latencies>) -> Latencies {
     let mut sum = Latencies::new();
-    histograms.for_each(|latencies| sum.add(latencies));
+    for latencies in histograms {
+        sum.add(latencies);
+    }
     sum
 }

@@ -21,7 +21,7 @@ pub struct Latencies(Histogram<u64>);
 
 impl Latencies {
     pub fn new() -> Self {
-        Latencies(Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("these bounds are allowed"))
+        Latencies(Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("histogram bounds are valid"))
     }
 
     pub fn record(&mut self, latency: Duration) {
@@ -29,7 +29,7 @@ impl Latencies {
     }
 
     pub fn add(&mut self, other: &Latencies) {
-        self.0.add(&other.0).expect("all have the same bounds");
+        self.0.add(&other.0).expect("histograms have the same bounds");
     }
 
     /// Returns the latency at a percentile between 0 and 100.
@@ -105,9 +105,10 @@ impl Report {
     /// Prints the report, then fails if it has an error.
     pub fn finish(&self, json: bool) -> Result<(), Failure> {
         let mut out = Output::new();
-        match json {
-            true => out.text(&format!("{}\n", self.json()))?,
-            false => out.text(&self.text(out.style))?,
+        if json {
+            out.text(&format!("{}\n", self.json()))?;
+        } else {
+            out.text(&self.text(out.style))?;
         }
         out.flush()?;
         match self.error.as_str() {
@@ -167,7 +168,7 @@ impl Report {
         }
         let mut text = table.render(style);
         let mut table = Table::new(&[
-            ("DELAYS", Align::Left),
+            ("LATENCY", Align::Left),
             (PERCENTILES[0].1, Align::Right),
             (PERCENTILES[1].1, Align::Right),
             (PERCENTILES[2].1, Align::Right),
@@ -200,7 +201,7 @@ impl Report {
         let reached = per_second(role.messages, role.time)?;
         (reached < rate as f64 * 0.95).then(|| {
             format!(
-                "{} a second were asked for, and {} reached",
+                "target rate was {}/s, but only {}/s was reached",
                 format_count(rate),
                 format_count(reached.round() as u64)
             )
@@ -229,7 +230,9 @@ mod tests {
 
     fn report() -> Report {
         let mut latencies = Latencies::new();
-        (1..=1000u64).for_each(|us| latencies.record(Duration::from_micros(us)));
+        for us in 1..=1000u64 {
+            latencies.record(Duration::from_micros(us));
+        }
         let time = Duration::from_millis(500);
         Report {
             kind: "pub",
@@ -250,11 +253,11 @@ mod tests {
             "            CLIENTS  MESSAGES  SECONDS  MESSAGES/S  MIB/S\n\
              publishers        2   100,000    0.500     200,000   2.00\n\
              \n\
-             DELAYS                       P50     P90     P99   P99.9     MAX\n\
+             LATENCY                      P50     P90     P99   P99.9     MAX\n\
              end to end, from sending  500 µs  900 µs  990 µs  1.0 ms  1.0 ms\n\
              \n\
              lost 0, repeated 3\n\
-             400,000 a second were asked for, and 200,000 reached\n"
+             target rate was 400,000/s, but only 200,000/s was reached\n"
         );
     }
 

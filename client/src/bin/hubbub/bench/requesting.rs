@@ -30,8 +30,8 @@ const MAX_SERVE_IN_FLIGHT: u64 = 1_000;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  hubbub bench request echo                       a service of the hub
-  hubbub bench request parrot --serve             one of this process
+  hubbub bench request echo                       a built-in service
+  hubbub bench request parrot --serve             a service in this process
   hubbub bench request parrot --serve --callers 4 --in-flight 16
   hubbub bench request upper --msgs 1k --rate 200
   hubbub bench request echo --json | jq .answered_us.p99")]
@@ -74,15 +74,13 @@ struct Benchmark {
 pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     if args.serve && args.callers.saturating_mul(args.in_flight) > MAX_SERVE_IN_FLIGHT {
         let message =
-            format!("--serve answers {MAX_SERVE_IN_FLIGHT} requests at once: take fewer --callers or --in-flight");
+            format!("--serve supports at most {MAX_SERVE_IN_FLIGHT} concurrent requests; reduce --callers or --in-flight");
         return Err(Failure::usage(message));
     }
-    let provider = match args.serve {
-        true => Some(connect(globals, "provider", 1).await?),
-        false => None,
-    };
+
+    let provider = if args.serve { Some(connect(globals, "provider", 1).await?) } else { None };
     if let Some(provider) = &provider {
-        let requests = provider.serve(&args.service, "hubbub bench: answers with the question").await?;
+        let requests = provider.serve(&args.service, "hubbub bench: echoes the request").await?;
         // The detached task ends when the connection closes.
         drop(spawn(echo(requests)));
     }
@@ -143,7 +141,7 @@ async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencie
         Stamp { at: Duration::ZERO, number }.write(&mut text);
         let error = match client.request_timeout(&bench.args.service, &text, bench.timeout).await {
             Ok(response) if bench.args.serve && response.get().trim_matches('"') != text => {
-                "an answer was not the question: somebody else offers the service, too".to_owned()
+                "a response did not match its request; another client also provides the service".to_owned()
             }
             Ok(_) => {
                 latencies.record(sent_at.elapsed());
@@ -162,14 +160,16 @@ fn report(bench: &Benchmark, latencies: &[Latencies], time: Duration) -> Report 
     let args = &bench.args;
     let messages = bench.succeeded.load(Ordering::Relaxed);
     let mut merged = Latencies::new();
-    latencies.iter().for_each(|latencies| merged.add(latencies));
+    for histogram in latencies {
+        merged.add(histogram);
+    }
     let bytes = messages * args.size as u64;
     let failed = bench.failed.load(Ordering::Relaxed);
     let lost = args.msgs - messages;
     let error = match bench.first_error.lock().take() {
         None => String::new(),
         Some(error) => format!(
-            "of {} requests {} failed and {} were not asked any more; the first: {error}",
+            "of {} requests, {} failed and {} were not sent; first error: {error}",
             format_count(args.msgs),
             format_count(failed),
             format_count(lost - failed)

@@ -19,7 +19,7 @@ pub const MAX_CLIENTS: u64 = 10_000;
 /// Parses the value of `--size`.
 pub fn parse_size(text: &str) -> Result<usize, String> {
     let size = text.parse::<usize>().ok().filter(|size| (stamp::SIZE..1 << 30).contains(size));
-    size.ok_or_else(|| format!("try a number from {}, since each carries a stamp", stamp::SIZE))
+    size.ok_or_else(|| format!("must be at least {} bytes, to hold a timestamp and a counter, and less than 1 GiB", stamp::SIZE))
 }
 
 /// Connects a benchmark client. With `--name`, the role and number are appended to the name.
@@ -36,7 +36,8 @@ pub fn spawn<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) 
 
 /// Awaits `work` while displaying its progress.
 pub async fn with_progress<T>(work: impl Future<Output = T>, total: u64, done: impl Fn() -> u64) -> T {
-    let (mut status, started) = (StatusArea::new(true), Instant::now());
+    let mut status = StatusArea::new(true);
+    let started = Instant::now();
     let work = work.fuse();
     pin_mut!(work);
     loop {
@@ -61,7 +62,7 @@ fn progress_line(done: u64, total: u64, elapsed: Duration) -> String {
     let (done, total) = (done.min(total), total.max(1));
     let rate = done as f64 / elapsed.as_secs_f64().max(1e-9);
     let bar = bar(done as f64 / total as f64);
-    format!("{bar}  {} of {}, {} a second", format_count(done), format_count(total), format_count(rate as u64))
+    format!("{bar}  {} of {}, {}/s", format_count(done), format_count(total), format_count(rate as u64))
 }
 
 #[cfg(test)]
@@ -71,10 +72,10 @@ mod tests {
     #[test]
     fn progress_line_shows_count_and_rate() {
         let elapsed = Duration::from_secs(2);
-        assert_eq!(progress_line(0, 4000, elapsed), "[........................]   0 %  0 of 4,000, 0 a second");
+        assert_eq!(progress_line(0, 4000, elapsed), "[........................]   0 %  0 of 4,000, 0/s");
         assert_eq!(
             progress_line(1000, 4000, elapsed),
-            "[######..................]  25 %  1,000 of 4,000, 500 a second"
+            "[######..................]  25 %  1,000 of 4,000, 500/s"
         );
         assert!(progress_line(9, 4, elapsed).starts_with("[########################] 100 %"));
         assert!(progress_line(0, 0, Duration::ZERO).contains("0 %"));

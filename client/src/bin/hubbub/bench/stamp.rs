@@ -30,7 +30,7 @@ impl Stamp {
         let mut bytes = std::mem::take(text).into_bytes();
         encode(nanos, &mut bytes[..TIME_DIGITS]);
         encode(self.number, &mut bytes[TIME_DIGITS..SIZE]);
-        *text = String::from_utf8(bytes).expect("digits and filling are ASCII");
+        *text = String::from_utf8(bytes).expect("digits and padding are ASCII");
     }
 
     /// Reads the stamp from a JSON string payload, or returns `None` if it has none.
@@ -76,7 +76,7 @@ mod tests {
             stamp.write(&mut text);
             assert_eq!(text.len(), 20);
             let payload = serde_json::json!(text).to_string();
-            assert_eq!(payload.len(), 22, "nothing in it is escaped");
+            assert_eq!(payload.len(), 22, "a stamp needs no JSON escaping");
             assert_eq!(Stamp::read(&payload), Some(stamp));
         }
     }

@@ -81,7 +81,7 @@ async fn receive(number: u64, mut receiver: Receiver, client: Client, expected: 
             Item::Gap(missed) => stats.gaps += missed,
             Item::Idle if stats.first.is_none() => {}
             Item::Idle => {
-                print_notice(&format!("subscriber {number} has waited long enough"));
+                print_notice(&format!("subscriber {number} timed out"));
                 break;
             }
             Item::Closed => {
@@ -111,7 +111,7 @@ fn report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
     let lost = expected.saturating_sub(messages);
     let error = match lost {
         0 => String::new(),
-        lost => format!("of {} messages {} did not arrive", format_count(expected), format_count(lost)),
+        lost => format!("of {} messages, {} did not arrive", format_count(expected), format_count(lost)),
     };
     Report {
         kind: "sub",
@@ -136,7 +136,7 @@ mod tests {
         let partial = SubscriberStats { messages: 7, bytes: 70, gaps: 2, ..SubscriberStats::default() };
         let report = report(&args, &[full, partial]);
         assert_eq!(report.counts, [("lost", 3), ("gaps", 2)]);
-        assert_eq!(report.error, "of 20 messages 3 did not arrive");
+        assert_eq!(report.error, "of 20 messages, 3 did not arrive");
         assert_eq!(report.target, "a b.*");
     }
 

@@ -83,10 +83,10 @@ mod tests {
         let mut waiting = Box::pin(window.wait_for_capacity(0, 10, 10));
         assert!(waiting.as_mut().now_or_never().is_none());
         window.advance(0, 0, 8);
-        assert!(waiting.as_mut().now_or_never().is_none(), "the other has nothing yet");
+        assert!(waiting.as_mut().now_or_never().is_none(), "the other subscriber has not advanced");
         window.advance(1, 0, 5);
         assert_eq!(waiting.now_or_never(), Some(15));
-        assert!(window.wait_for_capacity(1, 10, 10).now_or_never().is_none(), "publishers are counted alone");
+        assert!(window.wait_for_capacity(1, 10, 10).now_or_never().is_none(), "each publisher has its own window");
         window.remove_subscriber(1);
         assert_eq!(window.wait_for_capacity(0, 15, 15).now_or_never(), Some(18));
         window.remove_subscriber(0);

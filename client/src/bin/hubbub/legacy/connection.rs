@@ -17,7 +17,7 @@ use std::time::Duration;
 const RESERVED_FDS: u64 = 64;
 
 /// The message for [`RequestError::Closed`].
-pub const CLOSED_MESSAGE: &str = "closed the connection without a byte";
+pub const CLOSED_MESSAGE: &str = "connection closed before any data was received";
 
 /// The error of a failed request.
 #[derive(Debug)]
@@ -40,12 +40,12 @@ impl RequestError {
         match self {
             RequestError::Io(error) => Failure::new(Exit::NoConnection, format!("{addr}: {error}")),
             RequestError::Timeout(timeout) => Failure::timeout(format!(
-                "{addr} has not answered in {}",
+                "no response from {addr} within {}",
                 humantime::format_duration(timeout)
             )),
             RequestError::Closed => Failure::new(
                 Exit::NoConnection,
-                format!("{addr}: it {CLOSED_MESSAGE}, as a server that is full does"),
+                format!("{addr}: {CLOSED_MESSAGE}; the server may be at its connection limit"),
             ),
             RequestError::Truncated(message) => Failure::new(Exit::NoConnection, format!("{addr}: {message}")),
             RequestError::Protocol(message) => Failure::new(Exit::Rejected, format!("{addr}: {message}")),
@@ -84,7 +84,7 @@ pub async fn select_address(at: Option<&str>, protocol: &LegacyProtocol, timeout
     if let [only] = addrs.as_slice() {
         return Ok(*only);
     }
-    let mut last_failure = resolve_failure(&at, "it has none");
+    let mut last_failure = resolve_failure(&at, "no addresses found");
     for addr in addrs {
         match with_timeout(timeout, async { Ok(Async::<TcpStream>::connect(addr).await?) }).await {
             Ok(_) => return Ok(addr),
@@ -106,8 +106,8 @@ pub async fn resolve(at: &str, timeout: Duration) -> Result<Vec<SocketAddr>, Fai
 }
 
 fn resolve_failure(at: &str, reason: &str) -> Failure {
-    let hint = "try HOST, HOST:PORT or a port of this machine, such as 127.0.0.1:9500 or 9500";
-    Failure::new(Exit::NoConnection, format!("no address is known for {}: {reason}; {hint}", escape_text(at)))
+    let hint = "expected HOST, HOST:PORT or a local port, such as 127.0.0.1:9500 or 9500";
+    Failure::new(Exit::NoConnection, format!("cannot resolve {}: {reason}; {hint}", escape_text(at)))
 }
 
 /// Raises the soft file descriptor limit to the hard limit, and fails if that is too low for
@@ -126,9 +126,9 @@ pub fn raise_fd_limit(connections: u64) -> Result<(), Failure> {
 fn fd_limit_message(connections: u64, needed: u64, limit: Rlimit) -> String {
     let format_limit = |limit: Option<u64>| limit.map_or("unlimited".to_owned(), |limit| limit.to_string());
     format!(
-        "{connections} connections at once need {needed} file descriptors, and this process may have {} (soft \
-         limit) and raise that to {} (hard limit): raise the hard limit (`ulimit -Hn {needed}` as root, \
-         nofile in /etc/security/limits.conf, LimitNOFILE= of a unit), or take fewer at once",
+                "{connections} concurrent connections need {needed} file descriptors, but the limits are {} \
+                 (soft limit) and {} (hard limit): raise the hard limit (`ulimit -Hn {needed}` as root, nofile in \
+                 /etc/security/limits.conf, or LimitNOFILE= in a systemd unit), or use fewer connections",
         format_limit(limit.current),
         format_limit(limit.maximum)
     )
@@ -150,14 +150,14 @@ mod tests {
     #[test]
     fn invalid_address_is_rejected_with_hint() {
         let timeout = Duration::from_secs(20);
-        let failure = async_io::block_on(select_address(Some("no such host"), &BLOB, timeout)).expect_err("no address");
+        let failure = async_io::block_on(select_address(Some("no such host"), &BLOB, timeout)).expect_err("invalid host");
         assert_eq!(failure.exit, Exit::NoConnection);
         assert!(failure.message.contains("no such host"), "{}", failure.message);
         assert!(failure.message.contains("such as 127.0.0.1:9500"), "{}", failure.message);
-        let failure = async_io::block_on(select_address(Some("70000"), &BLOB, timeout)).expect_err("no port");
+        let failure = async_io::block_on(select_address(Some("70000"), &BLOB, timeout)).expect_err("invalid port");
         assert!(failure.message.contains("127.0.0.1:70000"), "{}", failure.message);
         for at in [None, Some("127.0.0.1"), Some("127.0.0.1:9500")] {
-            assert_eq!(async_io::block_on(select_address(at, &BLOB, timeout)).expect("an address"), BLOB.addr());
+            assert_eq!(async_io::block_on(select_address(at, &BLOB, timeout)).expect("valid address"), BLOB.addr());
         }
     }
 }

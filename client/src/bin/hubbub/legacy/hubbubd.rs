@@ -24,9 +24,10 @@ const TAIL_LINES: usize = 12;
 pub fn find_program(explicit_path: Option<&Path>) -> Result<PathBuf, Failure> {
     if let Some(explicit_path) = explicit_path {
         let absolute = std::path::absolute(explicit_path).map_err(|error| path_failure(explicit_path, error))?;
-        return match is_executable(&absolute) {
-            true => Ok(absolute),
-            false => Err(Failure::usage(format!("{} is no program", explicit_path.display()))),
+        return if is_executable(&absolute) {
+            Ok(absolute)
+        } else {
+            Err(Failure::usage(format!("{} is not an executable file", explicit_path.display())))
         };
     }
     let sibling = std::env::current_exe().ok().map(|exe| exe.with_file_name(PROGRAM));
@@ -35,7 +36,7 @@ pub fn find_program(explicit_path: Option<&Path>) -> Result<PathBuf, Failure> {
     let found = sibling.into_iter().chain(in_path).find(|path| path.is_absolute() && is_executable(path));
     found.ok_or_else(|| {
         Failure::usage(format!(
-            "{PROGRAM} is neither beside this program nor in PATH: name it with --hubbubd"
+            "cannot find {PROGRAM} next to this executable or in PATH; specify it with --hubbubd"
         ))
     })
 }
@@ -105,6 +106,6 @@ mod tests {
         let failure = find_program(Some(Path::new("/nonexistent/hubbubd"))).unwrap_err();
         assert_eq!(failure.exit, Exit::Usage);
         let file = tempfile::NamedTempFile::new().unwrap();
-        assert!(find_program(Some(file.path())).is_err(), "it may not be executed");
+        assert!(find_program(Some(file.path())).is_err(), "the file is not executable");
     }
 }

@@ -30,7 +30,7 @@ Examples:
   hubbub legacy persistent normalize 'DR. MÜLLER,  Anna' --at hub.example:7411
   hubbub legacy persistent bench --msgs 100k
 
-The server speaks it on its client port.")]
+The server accepts this protocol on its client port.")]
 pub struct PersistentArgs {
     #[command(subcommand)]
     command: PersistentCommand,
@@ -56,7 +56,7 @@ Examples:
   hubbub legacy persistent shutdown
   hubbub legacy persistent shutdown --data-dir ~/.local/share/hubbub
 
-This needs the operator token, from --token or from the server's data folder (--data-dir). A server that \
+Requires the operator token, from --token or from the server's data directory (--data-dir). A server that \
 runs with --allow-shutdown lets any client on the same machine stop it.")]
     Shutdown,
 }
@@ -156,7 +156,7 @@ impl ConnectArgs {
                 Err(error) => last_failure = Some(error.into()),
             }
         }
-        Err(last_failure.unwrap_or_else(|| Failure::usage("name at least one address with --at")))
+        Err(last_failure.unwrap_or_else(|| Failure::usage("specify at least one address with --at")))
     }
 }
 
@@ -175,7 +175,8 @@ async fn ping(globals: &Globals, connect: &ConnectArgs, ping_args: &PingArgs) ->
 async fn bench(globals: &Globals, connect: &ConnectArgs, args: BenchArgs) -> Result<(), Failure> {
     let connection = connect.open(globals).await?;
     let request = json!({ "title": "x".repeat(args.size as usize) });
-    let (mut latencies, mut stalls) = (Latencies::new(), 0_u64);
+    let mut latencies = Latencies::new();
+    let mut stalls = 0_u64;
     let start = Instant::now();
     for _ in 0..args.msgs {
         let sent_at = Instant::now();
@@ -201,7 +202,7 @@ async fn bench(globals: &Globals, connect: &ConnectArgs, args: BenchArgs) -> Res
         out.text(&format!("{line}\n"))?;
     } else {
         out.text(&format!(
-            "{} requests to {} over one connection in {:.3} s: {} a second\n",
+            "{} requests to {} over one connection in {:.3} s: {} per second\n",
             format_count(args.msgs),
             escape_text(&args.service),
             elapsed.as_secs_f64(),
@@ -256,9 +257,10 @@ async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failur
     }
     let pid = connection.process_id();
     let mut out = Output::new();
-    match globals.json {
-        true => out.text(&format!("{}\n", json!({ "process_id": pid })))?,
-        false => out.text(&format!("process {pid} at {} is stopping\n", escape_text(connection.addr())))?,
+    if globals.json {
+        out.text(&format!("{}\n", json!({ "process_id": pid })))?;
+    } else {
+        out.text(&format!("process {pid} at {} is stopping\n", escape_text(connection.addr())))?;
     }
     out.flush()
 }

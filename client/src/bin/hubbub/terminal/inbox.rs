@@ -91,8 +91,8 @@ impl Inbox {
 
     /// Returns the error to report once the connection has closed.
     pub fn close_error(&self) -> Failure {
-        let why = self.last_error.iter().map(|why| format!(": {why}")).collect::<String>();
-        Failure::new(Exit::NoConnection, format!("the connection ended{why}"))
+        let reason = self.last_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        Failure::new(Exit::NoConnection, format!("connection closed{reason}"))
     }
 
     /// Returns `true` if the session is subscribed to exactly this pattern.
@@ -176,10 +176,7 @@ impl Inbox {
             return Poll::Ready(Incoming::Event(event));
         }
         self.closed = closed;
-        match closed {
-            true => Poll::Ready(Incoming::Closed),
-            false => Poll::Pending,
-        }
+        if closed { Poll::Ready(Incoming::Closed) } else { Poll::Pending }
     }
 
     fn poll_services(&mut self, cx: &mut Context<'_>) -> Poll<ServiceRequest> {

@@ -161,7 +161,7 @@ fn unknown_command(word: &str) -> ProtocolError {
     let quoted = quote(&format!("/{word}"));
     ProtocolError::new(
         Code::BadCommand,
-        format!("there is no command {quoted}; {suggestion}/help lists all, // starts a text"),
+        format!("unknown command {quoted}; {suggestion}/help lists commands, // escapes a leading slash"),
     )
 }
 
@@ -177,7 +177,7 @@ fn send_to_target(text: &str, context: ParseContext<'_>) -> Result<Action, Proto
     match context.target {
         Some(target) => send_action(target, text),
         None => {
-            let message = "there is nobody to talk to: /join CHANNEL or /query NAME first";
+            let message = "no recipient: use /join CHANNEL or /query NAME first";
             Err(ProtocolError::new(Code::NotSubscribed, message))
         }
     }
@@ -197,7 +197,7 @@ pub fn send_action(target: &Target, text: &str) -> Result<Action, ProtocolError>
 
 fn local_action(local: &'static LocalCommand, rest: &str, context: ParseContext<'_>) -> Result<Action, ProtocolError> {
     if local.requires_args() && rest.is_empty() {
-        return Err(ProtocolError::bad_argument(format!("say /{}", local.usage_line())));
+        return Err(ProtocolError::bad_argument(format!("usage: /{}", local.usage_line())));
     }
     Ok(match local.op {
         // As in XEP-0245, the `/me` prefix stays in the text, so it works in every encoding.
@@ -216,9 +216,10 @@ pub fn parse_user(name: &str) -> Result<String, ProtocolError> {
     let (client, server) = name.split_once('@').unwrap_or((name, ""));
     ClientName::parse(client)?;
     let is_valid_server = server.is_empty() || server.bytes().all(|b| b.is_ascii_graphic());
-    match is_valid_server && !name.ends_with('@') {
-        true => Ok(name.to_owned()),
-        false => Err(ProtocolError::new(Code::BadName, format!("{} is no NAME@SERVER", quote(name)))),
+    if is_valid_server && !name.ends_with('@') {
+        Ok(name.to_owned())
+    } else {
+        Err(ProtocolError::new(Code::BadName, format!("invalid name {}: expected NAME@SERVER", quote(name))))
     }
 }
 
@@ -402,16 +403,16 @@ mod tests {
     fn channel_name_with_space_is_quoted() {
         let channel = Target::Channel("living room".into());
         let Ok(Action::Forward(command)) = parse_line("/history 5", with_target(&channel, InputMode::Interactive)) else {
-            panic!("a command")
+            panic!("expected a hub command")
         };
         assert_eq!(Value::from(command.args), json!({"channel": "living room", "limit": 5}));
-        let Action::Join { patterns, .. } = parse("/join \"living room\" büro") else { panic!("a join") };
+        let Action::Join { patterns, .. } = parse("/join \"living room\" büro") else { panic!("expected a join") };
         assert_eq!(patterns.iter().map(Pattern::as_str).collect::<Vec<_>>(), ["living room", "büro"]);
     }
 
     #[test]
     fn parses_join_and_part() {
-        let Action::Join { patterns, group } = parse("/join #a b.* group=g") else { panic!("a join") };
+        let Action::Join { patterns, group } = parse("/join #a b.* group=g") else { panic!("expected a join") };
         assert_eq!(patterns.iter().map(Pattern::as_str).collect::<Vec<_>>(), ["a", "b.*"]);
         assert_eq!(group.as_deref(), Some("g"));
         assert_eq!(last_channel(&patterns).unwrap().as_str(), "a");
@@ -435,7 +436,7 @@ mod tests {
         );
         let (target, joined) = (ops(), ["dev".to_owned()]);
         let context = ParseContext { target: Some(&target), mode: InputMode::Interactive, joined: &joined };
-        let Ok(Action::Forward(topic)) = parse_line("/topic dev is late", context) else { panic!("a topic") };
+        let Ok(Action::Forward(topic)) = parse_line("/topic dev is late", context) else { panic!("expected a hub command") };
         assert_eq!(topic.text("channel"), "dev");
         assert_eq!(parse("/msg #dev hi all"), Action::Publish { channel: "dev".into(), text: "hi all".into() });
         assert_eq!(parse("/quit until tomorrow"), Action::Quit);
@@ -447,7 +448,7 @@ mod tests {
     fn user_target_receives_direct_messages() {
         let bob = Target::User("bob@beta".into());
         let to_bob = |line: &str| parse_line(line, with_target(&bob, InputMode::Interactive)).unwrap();
-        let Action::Forward(hi) = to_bob("hi there") else { panic!("a message") };
+        let Action::Forward(hi) = to_bob("hi there") else { panic!("expected a hub command") };
         assert_eq!((hi.op, Value::Object(hi.args)), (Op::Msg, json!({"to": "bob@beta", "data": "hi there"})));
         assert_eq!(to_bob("/part"), Action::CloseDirect { user: "bob@beta".into() });
         let switch_to = |name: &str, text: Option<&str>| Action::SwitchTarget {

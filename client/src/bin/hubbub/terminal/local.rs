@@ -53,14 +53,14 @@ const fn row(
 
 #[rustfmt::skip]
 pub const LOCAL_COMMANDS: &[LocalCommand] = &[
-    row(LocalOp::Me, "me", &["action"], "TEXT…", "say what you do: /me waves", &[ArgType::Text], false),
-    row(LocalOp::Query, "query", &["dm"], "NAME [TEXT…]", "talk to one person from now on", &[ArgType::User, ArgType::Text], false),
-    row(LocalOp::Go, "go", &["window", "buffer"], "NAME", "go to a conversation", &[ArgType::Channel], true),
-    row(LocalOp::Mute, "mute", &["unmute"], "[NAME]", "mute a conversation, or unmute it", &[ArgType::Channel], true),
-    row(LocalOp::Away, "away", &["back"], "[TEXT…]", "set yourself away until you type again; /whois shows it, and people who message you see it", &[ArgType::Text], true),
+    row(LocalOp::Me, "me", &["action"], "TEXT…", "send an action: /me waves", &[ArgType::Text], false),
+    row(LocalOp::Query, "query", &["dm"], "NAME [TEXT…]", "start a direct conversation", &[ArgType::User, ArgType::Text], false),
+    row(LocalOp::Go, "go", &["window", "buffer"], "NAME", "switch to a conversation", &[ArgType::Channel], true),
+    row(LocalOp::Mute, "mute", &["unmute"], "[NAME]", "mute or unmute a conversation", &[ArgType::Channel], true),
+    row(LocalOp::Away, "away", &["back"], "[TEXT…]", "set an away message until your next key press; shown in /whois and to users who message you", &[ArgType::Text], true),
     row(LocalOp::Clear, "clear", &[], "", "clear this conversation", &[], true),
     row(LocalOp::Search, "search", &["find"], "TEXT…", "search this conversation", &[], true),
-    row(LocalOp::Keys, "keys", &["bindings"], "", "show the keys", &[], true),
+    row(LocalOp::Keys, "keys", &["bindings"], "", "show the key bindings", &[], true),
 ];
 
 impl LocalCommand {
@@ -94,14 +94,14 @@ mod tests {
             format!("| `/{}` | {} | {} |\n", local.usage_line(), aliases.join(", "), local.about)
         };
         let rows: String = LOCAL_COMMANDS.iter().map(row).collect();
-        check_guide_section("commands", format!("| Command | Also | Does |\n|---|---|---|\n{rows}").trim_end());
+        check_guide_section("commands", format!("| Command | Aliases | Description |\n|---|---|---|\n{rows}").trim_end());
     }
 
     #[test]
     fn local_commands_do_not_shadow_hub_commands() {
         for local in LOCAL_COMMANDS {
             for name in std::iter::once(&local.name).chain(local.aliases) {
-                assert!(CommandSpec::find(name).is_none(), "{name} is the hub's");
+                assert!(CommandSpec::find(name).is_none(), "{name} shadows a hub command");
                 assert_eq!(LocalCommand::find(&name.to_uppercase()).map(|l| l.op), Some(local.op));
             }
         }

@@ -39,12 +39,12 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     let style = Style::detect(&std::io::stdout());
     let mut session = Session::new(client, globals, InputMode::Interactive, style);
     let mut signals = Signals::new([Signal::Term, Signal::Hup])
-        .map_err(|e| Failure::usage(format!("cannot listen to signals: {e}")))?
+        .map_err(|e| Failure::usage(format!("cannot install signal handlers: {e}")))?
         .fuse();
     let (mut history, saved_lines) = History::open();
     let mut prompt = session.prompt();
     let (mut readline, mut printer) = open_editor(&prompt, saved_lines)?;
-    let greeting = format!("* {} {}; /help lists the commands, Ctrl-D quits", server.server, server.version);
+    let greeting = format!("* {} {}; /help for commands, Ctrl-D to quit", server.server, server.version);
     printer.print_line(&style.dim(&escape_text(&greeting)));
 
     let mut lines: VecDeque<String> = VecDeque::new();
@@ -55,13 +55,13 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     }
     let mut interrupted_at: Option<Instant> = None;
     let mut pending_login: Option<String> = None;
-    let exit = 'talk: loop {
+    let exit = 'main: loop {
         if let Some(name) = pending_login.take() {
             // Close the line editor, which would echo the password.
             let entries: Vec<String> = readline.get_history_entries().iter().cloned().collect();
             let _ = readline.flush();
             drop(readline);
-            let password = secret::read_secret(&format!("Password of {}", escape_text(&name)));
+            let password = secret::read_secret(&format!("Password for {}", escape_text(&name)));
             (readline, printer) = open_editor(&prompt, entries)?;
             if let Ok(password) = password {
                 lines.push_back(format!("/login {name} {password}"));
@@ -70,7 +70,7 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
         while !exclusive {
             let Some(line) = lines.pop_front() else { break };
             match session.start(&line) {
-                Execution::Quit => break 'talk Exit::Success,
+                Execution::Quit => break 'main Exit::Success,
                 Execution::Concurrent(future) => in_flight.push(future.map(|outcome| (false, outcome)).boxed_local()),
                 Execution::Exclusive(future) => {
                     exclusive = true;
@@ -103,7 +103,7 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
                 }
                 Ok(ReadlineEvent::Interrupted) if interrupted_at.is_none_or(|at| at.elapsed() >= DOUBLE_INTERRUPT_WINDOW) => {
                     interrupted_at = Some(Instant::now());
-                    printer.print_line(&style.dim("* Ctrl-C once more quits"));
+                    printer.print_line(&style.dim("* press Ctrl-C again to quit"));
                 }
                 Ok(ReadlineEvent::Interrupted | ReadlineEvent::Eof) => break Exit::Success,
                 Err(e) => return Err(terminal_error(e)),
@@ -133,7 +133,7 @@ fn open_editor(prompt: &str, entries: Vec<String>) -> Result<(Readline, Printer)
 }
 
 fn terminal_error(error: ReadlineError) -> Failure {
-    Failure::usage(format!("the terminal cannot be used: {error}"))
+    Failure::usage(format!("terminal error: {error}"))
 }
 
 /// Prints output above the prompt.

@@ -29,13 +29,13 @@ use std::time::Duration;
 
 /// Usage notes appended to the hub's command list.
 const HELP: &str = "\
-* commands start with /; other lines go to the channel or person in the prompt
-* /join CHANNEL and /query NAME change that, // starts a text with a slash, Ctrl-D quits
+* commands start with /; other lines are sent to the channel or user shown in the prompt
+* /join CHANNEL and /query NAME change the recipient, // escapes a leading slash, Ctrl-D quits
 ";
 /// Usage notes for the full-screen interface. They are part of the `ok` line, which it displays
 /// first.
 const FULL_SCREEN_HELP: &str =
-    "commands start with /, other lines go to the current conversation, // starts a text with a slash, F1 shows the keys";
+    "commands start with /, other lines are sent to the current conversation, // escapes a leading slash, F1 shows the key bindings";
 
 /// Size limit of one batch of output: a few screens, so that writing it does not delay key presses.
 const MAX_BATCH_BYTES: usize = 64 << 10;
@@ -177,7 +177,7 @@ impl Session {
             Action::Part { patterns } => self.unsubscribe(patterns),
             Action::Serve { service, about } => {
                 let client = self.client.clone();
-                let lines = self.ok_line(format!("serving {service}; answer with /respond REQUEST_ID TEXT"));
+                let lines = self.ok_line(format!("serving {service}; reply with /respond REQUEST_ID TEXT"));
                 catch_errors(async move {
                     let requests = client.serve(&service, &about).await?;
                     let changes = vec![Change::Serving(service, requests)];
@@ -186,7 +186,7 @@ impl Session {
             }
             Action::Unserve { service } => {
                 let Some(requests) = self.inbox.unserve(&service) else {
-                    let message = format!("{service} is not offered here");
+                    let message = format!("this session does not serve {service}");
                     return rejected(ProtocolError::new(Code::NoSuchService, message));
                 };
                 let lines = self.ok_line(format!("no longer serving {service}"));
@@ -194,7 +194,7 @@ impl Session {
             }
             Action::Respond { request_id, text } => {
                 let Some(request) = self.inbox.take_request(&request_id) else {
-                    let message = format!("there is no open request {request_id}");
+                    let message = format!("no pending request with ID {request_id}");
                     return rejected(ProtocolError::bad_argument(message));
                 };
                 let lines = self.ok_line(format!("responded to {request_id}"));
@@ -217,13 +217,13 @@ impl Session {
             Action::CloseDirect { user } => {
                 self.target = None;
                 self.ensure_target();
-                let lines = self.ok_line(format!("no longer talking to {user}"));
+                let lines = self.ok_line(format!("closed conversation with {user}"));
                 async { Outcome { lines, closed_direct: Some(user), ..Outcome::default() } }.boxed_local()
             }
             Action::Local(op, _) => {
                 let row = LOCAL_COMMANDS.iter().find(|row| row.op == op);
                 let usage = row.map(LocalCommand::usage_line).unwrap_or_default();
-                let message = format!("/{usage} needs the whole screen: start hubbub without --plain");
+                let message = format!("/{usage} requires the full-screen interface: start hubbub without --plain");
                 rejected(ProtocolError::new(Code::BadCommand, message))
             }
             Action::Forward(command) if command.op == Op::Login => self.log_in(&command),
@@ -236,7 +236,7 @@ impl Session {
         let (token, password) = (command.text("token").to_owned(), command.text("password").to_owned());
         if token.is_empty() {
             return rejected(ProtocolError::bad_argument(
-                "say /login NAME; the password comes next, and is not shown",
+                "usage: /login NAME (you will be prompted for the password)",
             ));
         }
         let (client, format, denied) = (self.client.clone(), self.format, self.denied.clone());
@@ -246,8 +246,9 @@ impl Session {
                 "" => client.login_with_token(&token).await?,
                 password => client.login(&token, password).await?,
             }
-            let summary =
-                client.account().map_or("you are an operator".to_owned(), |name| format!("you are {name}"));
+            let summary = client
+                .account()
+                .map_or("logged in as operator".to_owned(), |name| format!("logged in as {name}"));
             let mut outcome = match resubscribe {
                 Some(resubscribe) => resubscribe.await,
                 None => Outcome::default(),
@@ -321,7 +322,7 @@ impl Session {
             match self.inbox.leave(&pattern) {
                 Some(subscription) => removed.push((pattern, subscription)),
                 None => {
-                    let message = format!("you are not subscribed to {pattern}");
+                    let message = format!("not subscribed to {pattern}");
                     failures.push(ProtocolError::new(Code::NotSubscribed, message).into());
                 }
             }
@@ -346,9 +347,13 @@ impl Session {
     }
 
     fn forward(&self, command: HubCommand) -> LocalBoxFuture<'static, Outcome> {
-        let (client, globals) = (self.client.clone(), self.globals.clone());
-        let (format, silent) = (self.format, self.quiet && command.op == Op::Publish);
-        let (is_interactive, full_screen) = (self.mode == InputMode::Interactive, self.full_screen);
+        let client = self.client.clone();
+        let globals = self.globals.clone();
+        let format = self.format;
+        let silent = self.quiet && command.op == Op::Publish;
+        let is_interactive = self.mode == InputMode::Interactive;
+        let full_screen = self.full_screen;
+
         // Without an account, log in with the operator token if it is available on this machine.
         // Otherwise, let the hub reject the command.
         let needs_token = command.requires_operator && self.client.account().is_none();
@@ -454,10 +459,7 @@ impl Session {
                 _ => push_incoming(&incoming, self.format, self.style, &mut out),
             }
         }
-        match out.is_empty() && !closed {
-            true => Poll::Pending,
-            false => Poll::Ready(out),
-        }
+        if out.is_empty() && !closed { Poll::Pending } else { Poll::Ready(out) }
     }
 
     fn ok_line(&self, summary: String) -> Vec<u8> {

@@ -30,20 +30,20 @@ pub fn check_guide_section(name: &str, expected: &str) {
     static GUIDE_LOCK: Mutex<()> = Mutex::new(());
     let _guard = GUIDE_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/guides/terminal.md");
-    let text = std::fs::read_to_string(&path).expect("docs/guides/terminal.md is there");
+    let text = std::fs::read_to_string(&path).expect("cannot read docs/guides/terminal.md");
     let (start, end) = (format!("<!-- {name} -->\n"), format!("<!-- /{name} -->"));
-    let (before, rest) = text.split_once(&start).expect("the part's start is marked");
-    let (actual, after) = rest.split_once(&end).expect("the part's end is marked");
+    let (before, rest) = text.split_once(&start).expect("missing start marker");
+    let (actual, after) = rest.split_once(&end).expect("missing end marker");
     if actual == format!("{expected}\n") {
         return;
     }
     assert!(
         std::env::var_os("UPDATE_DOCS").is_some(),
-        "the part `{name}` of docs/guides/terminal.md is old: renew it with\n  \
+        "section `{name}` of docs/guides/terminal.md is out of date; regenerate it with\n  \
          UPDATE_DOCS=1 cargo test -p hubbub-client --bin hubbub terminal::"
     );
     std::fs::write(&path, format!("{before}{start}{expected}\n{end}{after}"))
-        .expect("docs/guides/terminal.md is written");
+        .expect("cannot write docs/guides/terminal.md");
 }
 
 struct TestSession(Session);
@@ -102,7 +102,7 @@ impl TestSession {
             let next = Box::pin(self.0.next_lines());
             match select(next, Timer::after(TIMEOUT)).await {
                 Either::Left((batch, _)) => received.push_str(&String::from_utf8(batch).unwrap()),
-                Either::Right(_) => panic!("waited for {end:?}, heard {received:?}"),
+                Either::Right(_) => panic!("timed out waiting for {end:?}; received {received:?}"),
             }
         }
         received
@@ -120,12 +120,12 @@ fn users_exchange_channel_messages() {
         assert_eq!(bob.run_ok("/join #ops").await, "ok subscribed to ops\n");
         assert_eq!(bob.0.prompt(), "bob@ops> ");
         eve.run_ok("/join ops").await;
-        assert_eq!(eve.run_ok("hello \u{1b}[2J").await, "", "what was typed is on the screen already");
+        assert_eq!(eve.run_ok("hello \u{1b}[2J").await, "", "an interactive publish prints nothing");
         assert_eq!(bob.read_until("J").await, "[ops] eve: hello \\x1b[2J\n");
         assert_eq!(bob.run_ok("hi eve").await, "");
         assert_eq!(eve.read_until("hi eve").await, "[ops] bob: hi eve\n");
         eve.run_ok("bye").await;
-        assert_eq!(bob.read_until("bye").await, "[ops] eve: bye\n", "nobody hears himself");
+        assert_eq!(bob.read_until("bye").await, "[ops] eve: bye\n", "own messages are not echoed");
     });
 }
 
@@ -176,13 +176,13 @@ fn service_request_is_answered_manually() {
         let mut eve = TestSession::interactive(&hub, "eve").await;
         bob.run_ok("/serve advice wise words").await;
         let Execution::Concurrent(request) = eve.0.start("/request advice what now?") else {
-            panic!("others may go on while a service thinks")
+            panic!("a request must not block later lines")
         };
         let respond = async {
             let received = bob.read_until("what now?").await;
             let id = received.split(' ').nth(1).unwrap().to_owned();
             assert_eq!(bob.run_ok(&format!("/respond {id} wait")).await, format!("ok responded to {id}\n"));
-            assert!(bob.run_err(&format!("/respond {id} again")).await.contains("no open request"));
+            assert!(bob.run_err(&format!("/respond {id} again")).await.contains("no pending request"));
         };
         let (response, ()) = futures::join!(request, respond);
         assert_eq!(String::from_utf8(response.lines).unwrap(), "ok advice: wait\n");
@@ -200,11 +200,11 @@ fn gaps_and_reconnects_are_reported() {
         hub.deliver("beta-1", 1, "ops", "1");
         bob.read_until(" 1").await;
         hub.deliver("beta-1", 5, "ops", "5");
-        assert!(bob.read_until(" 5").await.starts_with("* gap: 3 messages of ops missed\n[ops] "));
+        assert!(bob.read_until(" 5").await.starts_with("* gap: 3 messages missed in ops\n[ops] "));
         hub.drop_connections();
         let received = bob.read_until(" as bob").await;
         assert!(
-            received.starts_with("* disconnected: ") && received.contains("\n* connected again to "),
+            received.starts_with("* disconnected: ") && received.contains("\n* reconnected to "),
             "{received}"
         );
         hub.publish("ops", "6");

@@ -16,7 +16,7 @@ pub fn push_incoming(incoming: &Incoming, format: OutputFormat, style: Style, ou
         Incoming::Event(event) => push_event(event, format, style, out),
         Incoming::Request(request) => push_request(request, format, out),
         Incoming::Unsubscribed(pattern) => {
-            let message = format!("{pattern} is not subscribed to any more: the hub refused it");
+            let message = format!("unsubscribed from {pattern}: the hub rejected the subscription");
             push_notice("error", &message, format, style, out);
         }
         Incoming::Closed => {}

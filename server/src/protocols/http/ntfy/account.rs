@@ -107,9 +107,9 @@ struct TokenRequest {
 pub fn token_arguments(caller: &Caller, body: &[u8]) -> Result<String, HttpError> {
     let account = caller.login.as_ref().and_then(|login| login.account());
     let account =
-        account.ok_or_else(|| HttpError::new(40101, "only an account can have tokens: log in first"))?;
+        account.ok_or_else(|| HttpError::new(40101, "creating a token requires an account; log in first"))?;
     let request: TokenRequest = serde_json::from_slice(body)
-        .map_err(|error| HttpError::new(40024, format!("the body does not describe a token: {error}")))?;
+        .map_err(|error| HttpError::new(40024, format!("invalid token request: {error}")))?;
     let mut arguments = json!({"action": "create", "of": account, "label": request.label.unwrap_or_default()});
     if let Some(seconds) = request.expires.filter(|seconds| *seconds != 0) {
         arguments["expires"] = Timestamp::from_unix_ms(seconds.saturating_mul(1000)).to_string().into();

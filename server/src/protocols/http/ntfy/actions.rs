@@ -34,12 +34,12 @@ fn normalize(mut fields: Fields) -> Result<Action, String> {
     fields.entry("id").or_insert_with(random_id);
 
     let action: Action =
-        serde_json::from_value(fields.into()).map_err(|error| format!("an action is wrong: {error}"))?;
+        serde_json::from_value(fields.into()).map_err(|error| format!("invalid action: {error}"))?;
     if !action.is_complete() {
-        return Err("the actions view and http need a url, and copy needs a value".to_owned());
+        return Err("view and http actions require a url, and copy actions require a value".to_owned());
     }
     if action.body.is_some() && matches!(action.method.as_deref(), Some("GET" | "HEAD")) {
-        return Err("a GET request has no body".to_owned());
+        return Err("an action with method GET or HEAD cannot have a body".to_owned());
     }
     Ok(action)
 }
@@ -47,14 +47,16 @@ fn normalize(mut fields: Fields) -> Result<Action, String> {
 fn from_json(text: &str) -> Result<Vec<Fields>, String> {
     let list: Vec<Value> = json::parse(text.as_bytes())
         .and_then(serde_json::from_value)
-        .map_err(|error| format!("the actions are not a JSON list: {error}"))?;
+        .map_err(|error| format!("actions must be a JSON array: {error}"))?;
     let fields = |action| json::members(action).ok_or_else(|| "an action must be an object".to_owned());
     list.into_iter().map(fields).collect()
 }
 
 /// Parses the short form, in which `;` separates actions and `,` separates their parts.
 fn from_short_form(mut rest: &str) -> Result<Vec<Fields>, String> {
-    let (mut actions, mut fields, mut position) = (Vec::new(), Fields::new(), 0);
+    let mut actions = Vec::new();
+    let mut fields = Fields::new();
+    let mut position = 0;
     while !rest.is_empty() {
         let key = take_key(&mut rest);
         let value = take_value(&mut rest)?;
@@ -69,7 +71,7 @@ fn from_short_form(mut rest: &str) -> Result<Vec<Fields>, String> {
             (None, 1) => insert(&mut fields, "label", None, value)?,
             (None, 2) => insert(&mut fields, if is_copy { "value" } else { "url" }, None, value)?,
             (None, _) => {
-                return Err(format!("the part {value:?} of an action must be KEY=VALUE with a known key"))
+                return Err(format!("invalid action field {value:?}: expected KEY=VALUE with a known key"))
             }
         }
 
@@ -113,7 +115,7 @@ fn take_value(rest: &mut &str) -> Result<String, String> {
 
     let mut value = String::new();
     loop {
-        match chars.next().ok_or("a quote in the actions has no end")? {
+        match chars.next().ok_or("unterminated quote in actions")? {
             // As in ntfy, only the enclosing quote can be escaped. Any other backslash is literal.
             '\\' if chars.as_str().starts_with(quote) => value.extend(chars.next()),
             end if end == quote => break,

@@ -49,7 +49,7 @@ pub struct FilterHandle {
 impl FilterHandle {
     /// Parses and registers the request's filter, charging it to the client's quota.
     pub fn from_request(request: &Request<'_>, client: &Client) -> Result<FilterHandle, HttpError> {
-        let parameter = |field: &str| request.parameter(parameter_names(field)).map(|parameter| parameter.into_owned());
+        let parameter = |field: &str| request.parameter(parameter_names(field)).map(Cow::into_owned);
         let split_list = |texts: Option<Cow<'_, str>>| {
             let texts = texts.unwrap_or_default();
             let texts = texts.split(',').map(str::trim).filter(|text| !text.is_empty());
@@ -67,7 +67,7 @@ impl FilterHandle {
             tags: split_list(parameter("tags").map(Cow::Owned)),
         };
         if filter.tags.len().max(filter.priorities.len()) > MAX_VALUES {
-            let message = format!("a filter may have at most {MAX_VALUES} tags and as many priorities");
+            let message = format!("a filter may have at most {MAX_VALUES} tags and {MAX_VALUES} priorities");
             return Err(HttpError::new(40000, message));
         }
         let is_empty = filter.id.is_none()

@@ -111,7 +111,8 @@ impl<'r, 'a> Draft<'r, 'a> {
 
     /// Sets the body. `None` indicates an unread file larger than [`MAX_TEXT`] bytes.
     pub fn set_body(&mut self, body: Option<&'a [u8]>) {
-        (self.body, self.exceeds_max_text) = (body.unwrap_or_default().into(), body.is_none());
+        self.body = body.unwrap_or_default().into();
+        self.exceeds_max_text = body.is_none();
     }
 
     /// Creates a draft from a JSON object, whose `message` field is treated as the body.
@@ -122,7 +123,7 @@ impl<'r, 'a> Draft<'r, 'a> {
         if body.len() > MAX_JSON {
             return Err(HttpError::new(
                 41303,
-                format!("the JSON of a message may have at most {MAX_JSON} bytes"),
+                format!("JSON body exceeds the limit of {MAX_JSON} bytes"),
             ));
         }
         let invalid = |reason: String| HttpError::new(40024, reason);
@@ -228,7 +229,7 @@ fn build<'a>(
     let get = |field: &str| draft.get(field);
     for (field, code) in [("email", 40001), ("call", 40032)] {
         if get(field).is_some() {
-            return Err(HttpError::new(code, format!("this server has no {field}s")));
+            return Err(HttpError::new(code, format!("{field}s are not supported by this server")));
         }
     }
     let mut publication = Publication { channel, ..Publication::default() };
@@ -287,7 +288,7 @@ fn build<'a>(
         if publication.is_transient {
             return Err(HttpError::new(
                 40002,
-                "a delayed message has to be stored, so it cannot have Cache: no",
+                "a delayed message must be stored, so it cannot use Cache: no",
             ));
         }
         let due = parse_due(&at, Now::read().unix_ms);
@@ -357,7 +358,7 @@ fn into_text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, Cow<'_, [u8]>> {
 ///
 /// The inner error contains the `pushkey` if it is not a URL under `base_url`.
 pub fn from_matrix<'a>(body: &'a [u8], base_url: &str) -> Result<Result<Publication<'a>, String>, HttpError> {
-    let invalid = || HttpError::new(40019, "the body is not a notification of Matrix");
+    let invalid = || HttpError::new(40019, "the body is not a Matrix push notification");
     check_json_size(body)?;
     let json: Value = serde_json::from_slice(body).map_err(|_| invalid())?;
     let key = json["notification"]["devices"][0]["pushkey"].as_str().ok_or_else(invalid)?;
@@ -382,9 +383,10 @@ pub fn control_message(topic: &str, event: &str, sequence: &str) -> Result<Publi
 
 /// Validates a sequence id, which identifies a notification for later replacement or deletion.
 pub fn check_sequence(text: &str) -> Result<&str, HttpError> {
-    let is_good = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    match (1..=64).contains(&text.len()) && text.bytes().all(is_good) {
-        true => Ok(text),
-        false => Err(HttpError::new(40049, "a sequence id has up to 64 of A-Z a-z 0-9 - _")),
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
+    if (1..=64).contains(&text.len()) && text.bytes().all(is_valid) {
+        Ok(text)
+    } else {
+        Err(HttpError::new(40049, "invalid sequence id: expected 1 to 64 characters from A-Z a-z 0-9 - _"))
     }
 }

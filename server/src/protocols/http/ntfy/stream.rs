@@ -249,7 +249,7 @@ impl StreamRequest {
         }
         if list.truncated {
             (format.encode_output)(
-                &Outgoing::Notice("gap", "more messages are scheduled than fit into one response"),
+                &Outgoing::Notice("gap", "too many scheduled messages for one response"),
                 &mut self.scheduled,
             );
         }
@@ -277,7 +277,8 @@ impl StreamRequest {
 
         // Without a replay, the reply to the subscription becomes the `open` event.
         let id = start.is_none().then_some("open");
-        let (caller, mut command_slot) = (Caller::new(client.clone()), CommandSlot::default());
+        let caller = Caller::new(client.clone());
+        let mut command_slot = CommandSlot::default();
         let mode = if is_poll { ReplayMode::Poll } else { ReplayMode::Follow };
         let context = RequestContext { server, caller: &caller, id, turn };
         let outcome = match since {
@@ -351,7 +352,7 @@ fn parse_since(request: &Request<'_>, is_poll: bool, now_ms: i64, hub: &Hub) -> 
             _ if text.len() == LENGTH && text.bytes().all(|byte| byte.is_ascii_alphanumeric()) => everything,
             (_, Ok(age)) => at(now_ms.saturating_sub(i64::try_from(age.as_millis()).unwrap_or(i64::MAX))),
             _ => {
-                let message = "since must be all, none, the id of a message, a time in Unix seconds, or an age such as 10m";
+                let message = "since must be all, none, a message id, a Unix time in seconds, or a duration such as 10m";
                 return Err(HttpError::new(40008, message));
             }
         },

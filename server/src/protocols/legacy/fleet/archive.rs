@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn write_error_includes_path() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join("fleet"), "a file stands here").unwrap();
+        fs::write(dir.path().join("fleet"), "not a directory").unwrap();
         let error = write(dir.path(), &report("alpha-20260501T093000Z".into())).unwrap_err();
         assert!(error.to_string().contains("fleet"), "{error}");
     }

@@ -151,34 +151,35 @@ impl Coordinator {
     /// Handles a line from a client.
     pub fn handle_line(&mut self, key: u64, line: Line, identity: impl FnOnce() -> ClientIdentity, now: Now) -> LineOutcome {
         if self.is_queued(key) {
-            return LineOutcome::Invalid("it waits in line, and has nothing to say until it has its id");
+            return LineOutcome::Invalid("no commands are allowed while waiting for an id");
         }
         let Some(active) = self.run.as_mut().and_then(|run| run.find(key)) else {
             return match line {
                 Line::GetCid => self.enqueue(key, identity(), now),
                 // A client may leave without ever joining.
                 Line::Done => LineOutcome::Done,
-                _ => LineOutcome::Invalid("get_cid comes first"),
+                _ => LineOutcome::Invalid("get_cid must be sent first"),
             };
         };
         let id = active.report.id;
         let event = match line {
-            Line::GetCid => return LineOutcome::Invalid("it has its id already"),
+            Line::GetCid => return LineOutcome::Invalid("an id was already assigned"),
             Line::Ready => {
                 if active.phase != Phase::HasId {
-                    return LineOutcome::Invalid("it was told to run already");
+                    return LineOutcome::Invalid("ready is only allowed once, before start");
                 }
                 active.phase = Phase::Ready;
                 self.effects.push_back(Effect::Send(key, "run_tests\n".to_owned()));
                 Event::Ready { id }
             }
             Line::FileStats { chunk_mb, file_mb } => {
-                (active.report.chunk_mb, active.report.file_mb) = (Some(chunk_mb), Some(file_mb));
+                active.report.chunk_mb = Some(chunk_mb);
+                active.report.file_mb = Some(file_mb);
                 Event::FileStats { id, chunk_mb, file_mb }
             }
             Line::Start => {
                 if let Phase::Started(_) = active.phase {
-                    return LineOutcome::Invalid("it has started already");
+                    return LineOutcome::Invalid("start was already sent");
                 }
                 active.phase = Phase::Started(now.instant);
                 Event::Started { id }
@@ -188,7 +189,7 @@ impl Coordinator {
                 Event::Heartbeat { id }
             }
             Line::Stats { .. } | Line::FileRoll if !matches!(active.phase, Phase::Started(_)) => {
-                return LineOutcome::Invalid("start comes first");
+                return LineOutcome::Invalid("start must be sent first");
             }
             Line::Stats { cpu, memory } => {
                 active.cpu.add(cpu);
@@ -331,7 +332,8 @@ impl Coordinator {
         }
         report.status = status;
         reason.clone_into(&mut report.reason);
-        (report.cpu_percent, report.memory_percent) = (cpu.value(), memory.value());
+        report.cpu_percent = cpu.value();
+        report.memory_percent = memory.value();
         run.ended.push(report.clone());
         let effect = Effect::Publish(key, client_channel(run, report.id), Event::Ended(report));
         self.effects.push_back(effect);

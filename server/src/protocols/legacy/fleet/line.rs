@@ -39,12 +39,12 @@ impl Line {
     /// Parses a line without its trailing newline. The error describes the expected form.
     pub fn parse(line: &[u8]) -> Result<Line, &'static str> {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
-        let line = std::str::from_utf8(line).map_err(|_| "it is not UTF-8")?;
+        let line = std::str::from_utf8(line).map_err(|_| "invalid UTF-8")?;
         let (command, arguments) = match line.split_once(':') {
             Some((command, arguments)) => (command, Some(arguments)),
             None => (line, None),
         };
-        let without_arguments = |line| arguments.map_or(Ok(line), |_| Err("it takes no arguments"));
+        let without_arguments = |line| arguments.map_or(Ok(line), |_| Err("this command takes no arguments"));
         let two_arguments = || arguments.and_then(|arguments| arguments.split_once(':'));
         match command {
             "get_cid" => without_arguments(Line::GetCid),
@@ -59,15 +59,15 @@ impl Line {
                     .and_then(|(chunk, file)| {
                         Some(Line::FileStats { chunk_mb: size(chunk)?, file_mb: size(file)? })
                     })
-                    .ok_or("it has the form file_stats:CHUNK:FILE, with two sizes in MB, 0.001 or more")
+                    .ok_or("expected file_stats:CHUNK:FILE with sizes of at least 0.001 MB")
             }
             "send_stats" => {
                 let percentage = |text| parse_number(text).filter(|percent| *percent <= MAX_PERCENT);
                 two_arguments()
                     .and_then(|(cpu, memory)| Some(Line::Stats { cpu: percentage(cpu)?, memory: percentage(memory)? }))
-                    .ok_or("it has the form send_stats:CPU:MEM, with two numbers in percent")
+                    .ok_or("expected send_stats:CPU:MEM with two percentages")
             }
-            _ => Err("it is none of get_cid, ready, file_stats, start, hb, send_stats, file_roll, done"),
+            _ => Err("expected one of get_cid, ready, file_stats, start, hb, send_stats, file_roll, done"),
         }
     }
 }
@@ -107,11 +107,11 @@ mod tests {
     fn errors_describe_expected_form() {
         let unknown: [&[u8]; 7] = [b"", b"GET_CID", b" hb", b"hb ", b"get_cid\0", b"set_cid:1", b"\r\r"];
         for line in unknown {
-            assert!(Line::parse(line).is_err_and(|reason| reason.contains("none of get_cid")), "{line:?}");
+            assert!(Line::parse(line).is_err_and(|reason| reason.contains("expected one of get_cid")), "{line:?}");
         }
-        assert_eq!(Line::parse(b"\xff\xfe"), Err("it is not UTF-8"));
-        assert_eq!(Line::parse(b"hb:1"), Err("it takes no arguments"));
-        assert_eq!(Line::parse(b"done:"), Err("it takes no arguments"));
+        assert_eq!(Line::parse(b"\xff\xfe"), Err("invalid UTF-8"));
+        assert_eq!(Line::parse(b"hb:1"), Err("this command takes no arguments"));
+        assert_eq!(Line::parse(b"done:"), Err("this command takes no arguments"));
         let sizes: [&[u8]; 9] = [
             b"file_stats",
             b"file_stats:10",

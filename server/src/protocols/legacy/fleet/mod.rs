@@ -51,7 +51,7 @@ impl FleetConnection {
         turn.consume_budget(LINE_COST);
         self.last_activity = Some(turn.now.instant);
         if let Err(error) = self.fleet.authorize(&self.member) {
-            return self.close(CloseReason::Error(error), "it may not publish reports", turn);
+            return self.close(CloseReason::Error(error), "not authorized to publish reports", turn);
         }
         let outcome = match Line::parse(line) {
             Ok(line) => self.fleet.handle_line(&self.member, line, turn),
@@ -59,7 +59,7 @@ impl FleetConnection {
         };
         match outcome {
             LineOutcome::Accepted => {}
-            LineOutcome::QueueFull => self.close(CloseReason::ByClient("the line is full"), "the line is full", turn),
+            LineOutcome::QueueFull => self.close(CloseReason::ByClient("the queue is full"), "the queue is full", turn),
             LineOutcome::Done => self.close(CloseReason::ByClient("done"), "done", turn),
             LineOutcome::Invalid(reason) => self.fleet.handle_invalid_line(&self.member, line, reason, turn),
         }
@@ -105,10 +105,10 @@ impl Protocol for FleetConnection {
                 }
                 None if rest.len() <= max => break,
                 _ => {
-                    let message = format!("a line may have at most {max} bytes");
+                    let message = format!("line exceeds the limit of {max} bytes");
                     self.fleet.handle_invalid_line(&self.member, rest, &message, turn);
                     let error = ProtocolError::new(Code::TooLarge, message);
-                    self.close(CloseReason::Error(error), "it sent a line without an end", turn);
+                    self.close(CloseReason::Error(error), "line too long", turn);
                 }
             }
         }
@@ -147,14 +147,14 @@ impl Protocol for FleetConnection {
     }
 
     fn on_deadline(&mut self, turn: &mut TurnContext) {
-        let message = format!("no line came within {} s", self.idle_timeout().as_secs());
+        let message = format!("no line received within {} s", self.idle_timeout().as_secs());
         let reason = message.clone();
         self.close(CloseReason::Error(ProtocolError::new(Code::Timeout, message)), &reason, turn);
     }
 
     fn on_eof(&mut self, unread: &[u8], turn: &mut TurnContext) {
         if !self.is_closed && !unread.trim_ascii().is_empty() {
-            self.fleet.handle_invalid_line(&self.member, unread, "it has no end", turn);
+            self.fleet.handle_invalid_line(&self.member, unread, "unterminated line", turn);
         }
     }
 

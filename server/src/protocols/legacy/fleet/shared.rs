@@ -122,7 +122,7 @@ impl Fleet {
         log::warn!(
             client = member.identity.client.as_str(), addr = member.identity.addr.as_str(), line = quote(&line).as_str(),
             left_out;
-            "a client of the fleet sent a line that makes no sense: {reason}"
+            "invalid line from fleet client: {reason}"
         );
         {
             let mut state = self.state.lock();
@@ -172,7 +172,7 @@ impl Fleet {
             }
             Effect::Publish(_, channel, event) => {
                 let event =
-                    serde_json::to_string(&event).expect("events have texts for keys and finite numbers");
+                    serde_json::to_string(&event).expect("events have string keys and finite numbers");
                 self.publish(&member, &channel, &event, turn);
             }
             Effect::Report(_, report) => self.publish_report(member, *report, turn),
@@ -187,7 +187,7 @@ impl Fleet {
             "{}", report.headline()
         );
         if let Err(error) = self.authorize(&member) {
-            return log::warn!(run = report.run.as_str(); "the report is not stored: {error}");
+            return log::warn!(run = report.run.as_str(); "fleet report not stored: {error}");
         }
         // Make the channel permanent so that its history retains recent reports.
         let created = (!self.server.hub.channels.metadata.is_permanent(REPORTS_CHANNEL)).then(|| {
@@ -209,20 +209,18 @@ impl Fleet {
                 Ok(path) => log::info!(run = run.as_str(), path:% = path.display(); "report written"),
                 Err(error) => log::warn!(
                     run = run.as_str();
-                    "the report is on the channel {REPORTS_CHANNEL}, but not on the disk: {error}"
+                    "report published to {REPORTS_CHANNEL} but not written to disk: {error}"
                 ),
             }
             if let Some(created) = created {
                 if let Err(error) = async { created?.await }.await {
-                    log::debug!(channel = REPORTS_CHANNEL; "the reports may be forgotten soon: {error}");
+                    log::debug!(channel = REPORTS_CHANNEL; "cannot make the reports channel permanent: {error}");
                 }
             }
             drop(member);
         });
     }
-}
 
-impl Fleet {
     /// Publishes on behalf of a client, with that client's permissions.
     fn publish(&self, member: &Member, channel: &str, data: &str, turn: &mut TurnContext) {
         let (server, caller, item) = (&self.server, &member.caller, Item::new(Payload::Json(data)));
@@ -231,7 +229,7 @@ impl Fleet {
             .and_then(|grant| server.publish(caller, &grant, Messages::new(&[item]), Vec::new, turn));
         if let Err(error) = published {
             // For example, the channel limit was reached. The run continues regardless.
-            log::debug!(channel; "cannot publish an event of a fleet: {error}");
+            log::debug!(channel; "cannot publish fleet event: {error}");
         }
     }
 }

@@ -30,18 +30,18 @@ impl Connection {
         ensure(
             (1..=MAX_TOPIC_ALIASES.into()).contains(&alias),
             BAD_ALIAS,
-            "a topic alias is a number from 1 to 64",
+            "a topic alias must be from 1 to 64",
         )?;
         ensure(
             incoming.topic.len() <= MAX_ENCODED_CHANNEL_BYTES,
             BAD_TOPIC,
-            "a topic has at most 1024 bytes",
+            "a topic may have at most 1024 bytes",
         )?;
         if !incoming.topic.is_empty() {
             self.aliases.insert(alias, incoming.topic.into());
         }
         let topic = self.aliases.get(&alias).map(|topic| topic.to_string().into());
-        topic.ok_or(MqttError(PROTOCOL_ERROR, "a topic alias must first come with its topic".into()))
+        topic.ok_or(MqttError(PROTOCOL_ERROR, "a topic alias must be defined before it is used".into()))
     }
 
     /// Adds a message to the pending batch. A retained message is published immediately, in a batch

@@ -86,7 +86,9 @@ pub fn commit(sql: &mut dyn Sql, writes: &[SessionWrite], limits: &Limits) -> Re
     }
     let deleted = session_queue::write(sql, &queues, |session, occupancy, job| {
         let fits = has_capacity(occupancy, job.bytes(), limits);
-        full.extend((!fits).then_some(session));
+        if !fits {
+            full.insert(session);
+        }
         fits
     })?;
     if !deleted.is_empty() {
@@ -177,13 +179,13 @@ fn report_dropped(sql: &mut dyn Sql, writes: &[SessionWrite], mut full: HashSet<
         for Target { session, .. } in batch.targets.iter().filter(|target| full.remove(&target.session.fence.session)) {
             session_queue::record_overflow(sql, session.fence.session)?;
             if !session.has_warned.swap(true, Ordering::Relaxed) {
-                log::warn!(client = &*session.name; "the queue of an MQTT session is full; new messages are dropped");
+                log::warn!(client = &*session.name; "MQTT session queue is full; dropping new messages");
             }
         }
     }
     // The remaining sessions are connected, and still have the dropped messages in memory.
     for session in full {
-        log::debug!(session; "the queue of an MQTT session has no room for its messages in flight");
+        log::debug!(session; "MQTT session queue is full; cannot store in-flight messages");
     }
     Ok(())
 }

@@ -41,7 +41,8 @@ impl PublishHook for Mqtt {
 
         // A durable batch was already queued by its own transaction, except for groups, whose
         // member is chosen only now.
-        let (is_durable, mut offline) = (batch.first_id.position().is_some(), 0);
+        let is_durable = batch.first_id.position().is_some();
+        let mut offline = 0;
         let mut has_holder = false;
         for Target { session, .. } in
             targets.extract_if(.., |target| is_durable && target.route().group.is_none())
@@ -82,7 +83,8 @@ impl CommitHook for Mqtt {
         if !jobs.iter().any(|job| has_batches(&**job)) {
             return Ok(());
         }
-        let (mut writes, mut turn) = (Vec::new(), TurnContext::new(Now::read()));
+        let mut writes = Vec::new();
+        let mut turn = TurnContext::new(Now::read());
         let unindexed = self.read_unindexed(transaction, &mut turn)?;
         if !unindexed.has_targets() && !self.has_targets.load(Ordering::Acquire) {
             return Ok(());
@@ -98,7 +100,9 @@ impl CommitHook for Mqtt {
                 writes.push(SessionWrite::Enqueue(EnqueueBatch::new(batch.channel, &queueable_messages(batch), targets, None)));
             }
         };
-        jobs.iter().for_each(|job| job.for_each_batch(&mut collect));
+        for job in jobs {
+            job.for_each_batch(&mut collect);
+        }
         commit(transaction, &writes, &self.server.hub.limits).map(drop)
     }
 }
@@ -137,11 +141,14 @@ impl Mqtt {
         let matching = self.index.read().matching(channel);
         turn.consume_budget(MESSAGE_COST / 4 * matching.len());
 
-        let (mut targets, mut groups) = (Vec::new(), HashMap::<Arc<str>, Option<Target>>::new());
+        let mut targets = Vec::new();
+        let mut groups = HashMap::<Arc<str>, Option<Target>>::new();
         for mut target in matching.into_iter().filter(|target| self.can_receive(target, channel)) {
             let route = target.route();
             let Some(name) = &route.group else {
-                targets.extend(ungrouped.then_some(target));
+                if ungrouped {
+                    targets.push(target);
+                }
                 continue;
             };
             let group = self.server.queue_group_name(Some(&target.session.login), &route.pattern, name);
@@ -240,7 +247,8 @@ impl Mqtt {
         targets.retain(|target| {
             let (stored, filter) = (&target.session, &target.route().filter);
             let Some(session) = self.connected_session_by_id(stored.key, stored.fence.session) else { return true };
-            let (is_echo, mut state) = (self.is_suppressed_echo(batch, target), session.state.lock());
+            let is_echo = self.is_suppressed_echo(batch, target);
+            let mut state = session.state.lock();
             if state.outbound.is_none() {
                 return true;
             }
@@ -250,7 +258,9 @@ impl Mqtt {
                     let entry = QueueEntry { hold: hold(), group: target.group.clone(), ..entry };
                     session.deliver(&mut state, entry, batch.channel, item, turn);
                 }
-                connected.extend(packet_ids().map(|_| session.clone()));
+                if packet_ids().is_some() {
+                    connected.push(session.clone());
+                }
             }
             false
         });
@@ -266,7 +276,7 @@ impl Mqtt {
         turn.congested |= buffered > capacity / 16;
         if buffered > capacity / 2 || !memory::may_hold(buffered) {
             let error =
-                ProtocolError::new(Code::Storage, "the database does not keep up with persistent sessions");
+                ProtocolError::new(Code::Storage, "the database cannot keep up with persistent sessions");
             self.log_rejection(targets.first().map_or("", |target| &target.session.name), &error, turn);
             return 0;
         }
@@ -275,7 +285,9 @@ impl Mqtt {
         let is_urgent = hold.is_some() || offline < targets.len();
         // A retransmission is dropped once its packet ID is stored, so the in-memory copies must be
         // committed no later than the ID.
-        connected.iter().for_each(|session| session.save_all(turn));
+        for session in &connected {
+            session.save_all(turn);
+        }
         let packet_ids = packet_ids().map(PacketIds::claim);
         let write = SessionWrite::Enqueue(EnqueueBatch { packet_ids, ..EnqueueBatch::new(batch.channel, &messages, targets, hold) });
         self.buffer.push(write, turn.now.instant + if is_urgent { Duration::ZERO } else { LINGER });

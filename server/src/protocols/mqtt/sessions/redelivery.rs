@@ -51,7 +51,7 @@ impl Mqtt {
         }
         turn.consume_budget(entries.iter().map(QueueEntry::bytes).sum());
         if self.buffer.bytes() > quota::capacity(&self.server.hub.limits) / 2 {
-            return self.log_dropped(entries.len(), "the database does not keep up");
+            return self.log_dropped(entries.len(), "the database cannot keep up");
         }
 
         let client = &session.client;
@@ -96,7 +96,9 @@ impl Mqtt {
                 return;
             }
 
-            let (mut turn, mut is_congested, mut outcomes) = (TurnContext::new(Now::read()), false, Vec::new());
+            let mut turn = TurnContext::new(Now::read());
+            let mut is_congested = false;
+            let mut outcomes = Vec::new();
             for job in &jobs {
                 outcomes.push(self.redeliver_job(job, &mut turn));
                 is_congested |= turn.congested;
@@ -120,7 +122,7 @@ impl Mqtt {
                     done.push(job.lease);
                 }
             }
-            self.log_dropped(abandoned, "no member can be reached");
+            self.log_dropped(abandoned, "no member is reachable");
 
             // If these fail, the jobs are claimed again when their leases expire.
             let _ = engine.store.transact_relaxed(move |sql| redeliveries::ack(sql, &done)).await;
@@ -144,7 +146,7 @@ impl Mqtt {
         // Count an attempt only if the message was actually sent.
         let attempts = attrs.attempts.unwrap_or(0).saturating_add(u8::from(entry.delivery.packet_id != 0));
         if attempts >= MAX_SHARED_ATTEMPTS {
-            self.log_dropped(1, "too many members have left it unacknowledged");
+            self.log_dropped(1, "too many members failed to acknowledge it");
             return Outcome::Done;
         }
         message::set_attempts(&mut message, attempts);

@@ -59,7 +59,8 @@ impl Mqtt {
     /// released.
     pub(super) fn receive_relayed(&self, request: RelayRequest, turn: &mut TurnContext) -> impl Future<Output = bool> {
         let RelayRequest { key, session: id, entries, is_held } = request;
-        let ((sender, failures), now) = (async_channel::bounded(1), turn.now.instant);
+        let (sender, failures) = async_channel::bounded(1);
+        let now = turn.now.instant;
         let waiter = Arc::new(AckWaiter::Task(sender));
         let hold = || is_held.then(|| AckHold::new(&waiter, now + self.timeout()));
 

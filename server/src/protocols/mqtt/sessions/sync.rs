@@ -119,7 +119,8 @@ impl SyncTask {
     async fn run(mut self) {
         let mqtt = self.mqtt.clone();
         let (buffer, runtime) = (&mqtt.buffer, mqtt.runtime());
-        let (mut poller, mut trigger) = (Poller::new(&runtime.engine, Hint::Sessions), Some(RefreshTrigger::Poll));
+        let mut poller = Poller::new(&runtime.engine, Hint::Sessions);
+        let mut trigger = Some(RefreshTrigger::Poll);
         loop {
             let woken = select(buffer.listen(), mqtt.server.access.changed.listen());
             let (waiters, now) = (buffer.take_waiters(), Instant::now());
@@ -127,7 +128,9 @@ impl SyncTask {
 
             let mut turn = TurnContext::new(Now::read());
             while let Some(key) = buffer.take_dirty(now) {
-                mqtt.connected_session(key).inspect(|session| session.save(self.is_failing, &mut turn));
+                if let Some(session) = mqtt.connected_session(key) {
+                    session.save(self.is_failing, &mut turn);
+                }
                 runtime.writer.yield_if_needed(&mut turn).await;
             }
             self.commit_buffer(is_awaited).await;
@@ -193,7 +196,8 @@ impl SyncTask {
     }
 
     fn on_committed(&mut self, writes: Vec<SessionWrite>, stale_tokens: &HashSet<i64>) {
-        let (mut should_announce, mut turn) = (false, TurnContext::new(Now::read()));
+        let mut should_announce = false;
+        let mut turn = TurnContext::new(Now::read());
         for write in writes {
             match write {
                 SessionWrite::Enqueue(batch) => {
@@ -205,14 +209,15 @@ impl SyncTask {
                 SessionWrite::Progress(_, progress) => progress.add.iter().for_each(QueueEntry::release_hold),
                 SessionWrite::Redeliver(Redelivery { entries, dropped, .. }) => {
                     entries.iter().for_each(QueueEntry::release_hold);
-                    self.mqtt.log_dropped(dropped.into_inner(), "the quota for queued messages is used up");
+                    self.mqtt.log_dropped(dropped.into_inner(), "the quota for queued messages is exhausted");
                     self.mqtt.wake_redelivery();
                 }
                 SessionWrite::Change(key, fence, changes, hold) => {
                     if stale_tokens.contains(&fence.token) {
                         self.evict(key, fence.token, &mut turn);
                     } else if changes.iter().any(Change::is_cached) {
-                        (should_announce, self.is_stale) = (true, true);
+                        should_announce = true;
+                        self.is_stale = true;
                         if let Some(hold) = hold {
                             self.unconfirmed.push(hold);
                             self.changed.insert(key);
@@ -322,8 +327,8 @@ impl SyncTask {
                     if !changes.is_snapshot && cached.version.load(Ordering::Relaxed) == row.version => {}
                 (cached, unsubscribed) => {
                     if let Some((cached, unsubscribed)) = cached.zip(unsubscribed) {
-                        let (mut filters, unsubscribed) =
-                            (cached.filters(), HashSet::<u64>::from_iter(unsubscribed));
+                        let mut filters = cached.filters();
+                        let unsubscribed = HashSet::<u64>::from_iter(unsubscribed);
                         filters.retain(|filter| !unsubscribed.contains(&filter.number));
                         // If two subscriptions have the same number, the later one wins.
                         row.subscriptions = filters.iter().map(Into::into).chain(row.subscriptions).collect();
@@ -379,9 +384,9 @@ impl SyncTask {
         turn.consume_budget(2 * MESSAGE_COST * numbers.len());
         let new: Vec<_> = row.subscriptions.into_iter().map(StoredSubscription::new).collect();
         if let Some(proxy) = &session.proxy {
-            numbers
-                .iter()
-                .for_each(|number| self.mqtt.server.hub.channels.unsubscribe_number(proxy, *number));
+            for number in &numbers {
+                self.mqtt.server.hub.channels.unsubscribe_number(proxy, *number);
+            }
             self.mqtt.announce_interest(proxy, new.iter().flat_map(|new| new.targets(session)), turn);
         }
         self.mqtt.update_index(|index| index.replace_subscriptions(session, &numbers, new));
@@ -473,7 +478,9 @@ impl SyncTask {
 
         for chunk in sessions.chunks(500) {
             let now = Now::read();
-            chunk.iter().for_each(|session| self.check_principal(session, now));
+            for session in chunk {
+                self.check_principal(session, now);
+            }
             rt::acquire_time_slice().await;
         }
     }

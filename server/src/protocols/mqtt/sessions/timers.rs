@@ -38,7 +38,9 @@ impl Mqtt {
                 return;
             }
 
-            let (mut turn, mut receipts, mut dropped) = (TurnContext::new(Now::read()), Vec::new(), Vec::new());
+            let mut turn = TurnContext::new(Now::read());
+            let mut receipts = Vec::new();
+            let mut dropped = Vec::new();
             for job in jobs {
                 let will = serde_json::from_str(&job.metadata).ok();
                 match will.and_then(|will| self.publish_will(will, Some(job.lease), &mut turn)) {
@@ -65,8 +67,9 @@ impl Mqtt {
     ) -> Option<PublishFuture> {
         let PendingWill { will, name, principal, ip, owner } = pending;
         let Will { channel, mut message, expiry_s, .. } = *will;
-        let (server, now_ms, owner) =
-            (&self.server, turn.now.unix_ms, Tenant::parse(&owner).unwrap_or_default());
+        let server = &self.server;
+        let now_ms = turn.now.unix_ms;
+        let owner = Tenant::parse(&owner).unwrap_or_default();
         message::set_expiry(&mut message, expiry_s, now_ms);
         let is_retained = MessageAttributes::from_headers(message.headers.as_json()).retain;
 

@@ -46,8 +46,8 @@ Examples:
   hubbub legacy blob busy --clients 10 --processes
   hubbub legacy blob busy --json | jq .request_us.p99
 
-Each client has one connection at a time. The server accepts --max-clients connections at once, those of \
-its other clients included. It closes any further connection without a response, which counts as failed.")]
+Each client uses one connection at a time. The server accepts up to --max-clients connections in total and \
+closes further ones without a response; these requests count as failed.")]
 pub struct BusyArgs {
     /// Number of clients
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
@@ -94,7 +94,7 @@ pub async fn run(
     server: impl Future<Output = Result<Endpoint, Failure>>,
 ) -> Result<(), Failure> {
     if args.processes && args.clients > MAX_PROCESSES {
-        return Err(Failure::usage(format!("{MAX_PROCESSES} clients are the most with --processes")));
+        return Err(Failure::usage(format!("--processes supports at most {MAX_PROCESSES} clients")));
     }
     let fds_per_client = if args.processes { FDS_PER_PROCESS } else { 1 };
     raise_fd_limit(args.clients * fds_per_client)?;
@@ -106,10 +106,7 @@ pub async fn run(
         let (mut succeeded, mut failures) = (0, Vec::new());
         let mut clients: FuturesUnordered<_> = (0..args.clients)
             .map(|_| async {
-                match args.processes {
-                    true => run_client_process(&server).await,
-                    false => run_client(&server).await,
-                }
+                if args.processes { run_client_process(&server).await } else { run_client(&server).await }
             })
             .collect();
         while let Some(result) = clients.next().await {
@@ -128,9 +125,10 @@ pub async fn run(
     let (clients, processes) = (args.clients, args.processes);
     let report = Report { clients, processes, elapsed: start.elapsed(), request_latencies, completion_times, succeeded, failures };
     let mut out = Output::new();
-    match globals.json {
-        true => out.text(&format!("{}\n", report.json()))?,
-        false => out.text(&report.text(out.style))?,
+    if globals.json {
+        out.text(&format!("{}\n", report.json()))?;
+    } else {
+        out.text(&report.text(out.style))?;
     }
     out.flush()?;
     report.failure().map_or(Ok(()), Err)
@@ -141,7 +139,7 @@ pub async fn run(
 pub async fn run_child(server: &Endpoint) -> Result<(), Failure> {
     let result = run_client(server).await;
     let mut out = Output::new();
-    out.text(&format!("{}\n", serde_json::to_string(&result).expect("numbers and texts become JSON")))?;
+    out.text(&format!("{}\n", serde_json::to_string(&result).expect("the result is serializable")))?;
     out.flush()
 }
 
@@ -156,8 +154,10 @@ async fn run_client(server: &Endpoint) -> ClientResult {
             if response.len() == length && response.starts_with(prefix) && response.ends_with(suffix) {
                 return Ok(());
             }
-            let (actual, bytes) = (response.chars().take(40).collect::<String>(), response.len());
-            let message = format!("{request}: {actual} instead of {prefix}{suffix} ({bytes} bytes, not {length})");
+            let actual: String = response.chars().take(40).collect();
+            let bytes = response.len();
+            let message =
+                format!("{request}: {actual} instead of {prefix}{suffix} ({bytes} bytes, expected {length})");
             Err(Failure::new(Exit::Rejected, message))
         });
         match checked {
@@ -171,7 +171,7 @@ async fn run_client(server: &Endpoint) -> ClientResult {
 /// Runs one client in a child process. If the process fails, all of its requests count as failed.
 async fn run_client_process(server: &Endpoint) -> ClientResult {
     spawn_and_collect(server).await.unwrap_or_else(|message| {
-        let failure = (Exit::Usage as u8, format!("a client's process: {message}"));
+        let failure = (Exit::Usage as u8, format!("client process failed: {message}"));
         ClientResult { latencies_us: Vec::new(), failures: vec![failure; REQUESTS_PER_CLIENT as usize] }
     })
 }
@@ -212,7 +212,7 @@ impl Report {
         };
         let seconds = self.elapsed.as_secs_f64();
         table.add_row([
-            format!("this run, {}", if self.processes { "a process each" } else { "in one process" }),
+            format!("this run, {}", if self.processes { "one process each" } else { "in one process" }),
             format_count(self.clients),
             format_count(self.clients * REQUESTS_PER_CLIENT),
             format_count(self.failed()),
@@ -232,14 +232,14 @@ impl Report {
         }
         let mut text = table.render(style);
         let mut table = Table::new(&[
-            ("DELAYS", Align::Left),
+            ("LATENCY", Align::Left),
             ("P50", Align::Right),
             ("P90", Align::Right),
             ("P99", Align::Right),
             ("MAX", Align::Right),
         ]);
         for (label, delays) in
-            [("a request, from connecting", &self.request_latencies), (self.completion_label(), &self.completion_times)]
+            [("request, including connect", &self.request_latencies), (self.completion_label(), &self.completion_times)]
         {
             let [p50, p90, p99, _, max] = delays.cells();
             table.add_row([label.into(), p50, p90, p99, max]);
@@ -250,9 +250,10 @@ impl Report {
     }
 
     fn completion_label(&self) -> &'static str {
-        match self.processes {
-            true => "a client's end, from the start of all, its own included",
-            false => "a client's end, from the start of all",
+        if self.processes {
+            "client completion, including startup"
+        } else {
+            "client completion, from start of test"
         }
     }
 
@@ -279,7 +280,7 @@ impl Report {
     fn failure(&self) -> Option<Failure> {
         let (code, first_error) = self.failures.first()?;
         let message = format!(
-            "{} of {} requests failed; the first: {first_error}",
+            "{} of {} requests failed; first error: {first_error}",
             format_count(self.failed()),
             format_count(self.clients * REQUESTS_PER_CLIENT)
         );
@@ -295,7 +296,9 @@ mod tests {
 
     fn sample_report(succeeded: u64, failures: Vec<(u8, String)>) -> Report {
         let mut request_latencies = Latencies::new();
-        (1..=100).for_each(|ms| request_latencies.record(Duration::from_millis(ms)));
+        for ms in 1..=100 {
+            request_latencies.record(Duration::from_millis(ms));
+        }
         let elapsed = Duration::from_millis(500);
         Report {
             clients: 100,
@@ -317,9 +320,9 @@ mod tests {
              the old server at first        10        40       0   24.059           2\n\
              the old server optimised       10        40       0    0.059         678\n\
              \n\
-             DELAYS                                     P50      P90      P99     MAX\n\
-             a request, from connecting             50.0 ms  90.0 ms  99.0 ms  100 ms\n\
-             a client's end, from the start of all  50.0 ms  90.0 ms  99.0 ms  100 ms\n"
+                          LATENCY                                    P50      P90      P99     MAX\n\
+                          request, including connect             50.0 ms  90.0 ms  99.0 ms  100 ms\n\
+                          client completion, from start of test  50.0 ms  90.0 ms  99.0 ms  100 ms\n"
         );
         let json = sample_report(400, Vec::new()).json();
         assert_eq!((&json["failed"], &json["requests_per_s"]), (&0.into(), &800.0.into()));
@@ -328,11 +331,11 @@ mod tests {
 
     #[test]
     fn exit_code_distinguishes_partial_from_total_failure() {
-        let failures = |code: Exit| vec![(code as u8, "it is gone".to_owned())];
+        let failures = |code: Exit| vec![(code as u8, "connection reset".to_owned())];
         assert!(sample_report(400, Vec::new()).failure().is_none());
         let partial = sample_report(399, failures(Exit::NoConnection)).failure().expect("a failure");
         assert_eq!(partial.exit, Exit::Rejected);
-        assert_eq!(partial.message, "1 of 400 requests failed; the first: it is gone");
+        assert_eq!(partial.message, "1 of 400 requests failed; first error: connection reset");
         let total = sample_report(0, failures(Exit::NoConnection)).failure().expect("a failure");
         assert_eq!(total.exit, Exit::NoConnection);
     }

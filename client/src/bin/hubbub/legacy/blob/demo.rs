@@ -54,7 +54,7 @@ mod tests {
 
     #[test]
     fn log_format_matches_original_clients() {
-        let time = Local.with_ymd_and_hms(2026, 5, 1, 9, 30, 0).single().expect("a moment");
+        let time = Local.with_ymd_and_hms(2026, 5, 1, 9, 30, 0).single().expect("unambiguous local time");
         let time = time + chrono::TimeDelta::milliseconds(123);
         assert_eq!(
             log_line("Sent", "{\"factor\": 75}", time, false),

@@ -65,11 +65,11 @@ impl RunningServer {
             let age = format_seconds((now - since).as_seconds_f64());
             format!(", since {} ({age})", since.format("%Y-%m-%d %H:%M:%S"))
         });
-        match self.is_managed() {
-            true => format!("blob server running: {}{since}", self.pid_and_addr()),
-            false => {
-                format!("blob protocol served by the hub {}: {}{since}", self.run_file.ready.name, self.pid_and_addr())
-            }
+        if self.is_managed() {
+            format!("blob server running: {}{since}", self.pid_and_addr())
+        } else {
+            let name = &self.run_file.ready.name;
+            format!("blob protocol served by the hub {name}: {}{since}", self.pid_and_addr())
         }
     }
 
@@ -92,8 +92,7 @@ impl RunningServer {
     fn unmanaged_message(&self) -> String {
         let RunFile { cluster, ready: info, .. } = &self.run_file;
         format!(
-            "the server at {} is the hub {} (pid {}), which `hubbub legacy blob start` did not start: stop it with \
-             `hubbubd shutdown --name {} --cluster {cluster}`",
+            "the server at {} is the hub {} (pid {}), which was not started by `hubbub legacy blob start`; stop it with `hubbubd shutdown --name {} --cluster {cluster}`",
             self.addr, info.name, info.pid, info.name
         )
     }
@@ -124,7 +123,8 @@ fn addr_suffix(at: Option<SocketAddr>) -> String {
 
 /// Runs `hubbub legacy blob status`.
 pub fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, Failure> {
-    let (servers, now) = (find_servers_at(globals, at), Local::now());
+    let servers = find_servers_at(globals, at);
+    let now = Local::now();
     let mut out = Output::new();
     if globals.json {
         let mut entries = servers.iter().map(|server| server.json(now));
@@ -155,7 +155,7 @@ pub async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), F
         return Err(Failure::new(Exit::Rejected, message));
     };
     let pid = server.run_file.ready.pid;
-    let target = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a living process has such an id");
+    let target = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a running process has a valid pid");
     // The pid file was locked a moment ago, so the pid still belongs to this server.
     kill_process(target, Signal::TERM).map_err(|error| {
         Failure::usage(format!("cannot stop the blob server ({}): {error}", server.pid_and_addr()))
@@ -163,9 +163,10 @@ pub async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), F
     let timeout = globals.timeout.unwrap_or(SHUTDOWN_TIMEOUT);
     wait_for_exit(server.process, pid, timeout).await?;
     let mut out = Output::new();
-    match globals.json {
-        true => out.text(&format!("{}\n", json!({ "ended": true, "pid": pid, "address": server.addr })))?,
-        false => out.text(&format!("blob server ended: pid {pid}, {}\n", server.addr))?,
+    if globals.json {
+        out.text(&format!("{}\n", json!({ "ended": true, "pid": pid, "address": server.addr })))?;
+    } else {
+        out.text(&format!("blob server ended: pid {pid}, {}\n", server.addr))?;
     }
     out.flush()
 }
@@ -182,7 +183,7 @@ async fn wait_for_exit(process: LiveServer, pid: u32, timeout: Duration) -> Resu
         if remaining.is_zero() {
             status_area.clear();
             return Err(Failure::timeout(format!(
-                "the blob server, pid {pid}, is still running after {}; it was asked to stop",
+                "the blob server (pid {pid}) is still running {} after SIGTERM",
                 humantime::format_duration(timeout)
             )));
         }

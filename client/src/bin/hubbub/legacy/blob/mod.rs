@@ -32,10 +32,10 @@ Examples:
   hubbub legacy blob palindrome 'no lemon'  false
   hubbub legacy blob fibonacci 12           144
   hubbub legacy blob demo                   one request of each kind, logged
-  hubbub legacy blob busy --clients 100     a hundred clients at once
+  hubbub legacy blob busy --clients 100     100 concurrent clients
   hubbub legacy blob status && hubbub legacy blob shutdown
 
-Each request has a connection of its own.")]
+Each request uses a separate connection.")]
 pub struct BlobArgs {
     #[arg(long, global = true, value_name = "ADDR", help = at_help(&BLOB))]
     at: Option<String>,
@@ -93,7 +93,7 @@ Examples:
   hubbub legacy blob status
   hubbub legacy blob status --json | jq .pid
 
-With --at, only a server at that address counts. The exit code is 0 if one is running, and 1 if not.")]
+With --at, only that address is checked. Exits with 0 if a server is running and 1 otherwise.")]
     Status,
     /// Stop the server started by `hubbub legacy blob start`
     #[command(after_help = "\
@@ -139,7 +139,7 @@ fn resolve_listen_addr(at: Option<&str>) -> Result<Option<SocketAddr>, Failure> 
     let first = addrs.iter().find(|addr| addr.is_ipv4()).or(addrs.first()).copied();
     first.map(Some).ok_or_else(|| {
         let examples = format!("{}, localhost:{port} or {port}", BLOB.addr());
-        Failure::usage(format!("--at: {} is not an address such as {examples}", escape_text(at)))
+        Failure::usage(format!("--at: invalid address {}: expected an address such as {examples}", escape_text(at)))
     })
 }
 
@@ -150,9 +150,10 @@ async fn send_and_print(globals: &Globals, server: &Endpoint, request: Request) 
         return Err(failure);
     }
     let mut out = Output::new();
-    match globals.json {
-        true => out.json(&RawValue::from_string(response).expect("the response was read as JSON"))?,
-        false => out.text(&format!("{}\n", escape_text(&response)))?,
+    if globals.json {
+        out.json(&RawValue::from_string(response).expect("the response was validated as JSON"))?;
+    } else {
+        out.text(&format!("{}\n", escape_text(&response)))?;
     }
     out.flush()
 }

@@ -89,7 +89,7 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
     let data_dir = match &globals.data_dir {
         Some(dir) => dir.clone(),
         None => default_data_dir(|key| std::env::var_os(key)).map(|base| base.join(BLOB)).ok_or_else(|| {
-            Failure::usage("neither XDG_DATA_HOME nor HOME is set: name the server's folder with --data-dir")
+            Failure::usage("neither XDG_DATA_HOME nor HOME is set; specify the server's data directory with --data-dir")
         })?,
     };
     let data_dir = std::path::absolute(&data_dir).map_err(|error| path_failure(&data_dir, error))?;
@@ -127,7 +127,7 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
         Ok(info) => return print_started(globals, &info, &log_path),
         Err(Some(status)) => {
             let exit_status = crate::exec::describe_status(status);
-            Failure::new(Exit::Rejected, format!("{PROGRAM} ended before it served, {exit_status}"))
+            Failure::new(Exit::Rejected, format!("{PROGRAM} exited during startup with {exit_status}"))
         }
         Err(None) => {
             let _ = child.kill();
@@ -143,12 +143,13 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
 
 fn print_started(globals: &Globals, info: &ReadyInfo, log: &Path) -> Result<(), Failure> {
     let Some(addr) = info.legacy.get(BLOB) else {
-        return Err(Failure::new(Exit::Rejected, format!("this {PROGRAM} does not know the blob protocol")));
+        return Err(Failure::new(Exit::Rejected, format!("this {PROGRAM} does not support the blob protocol")));
     };
     let mut out = Output::new();
-    match globals.json {
-        true => out.text(&format!("{}\n", json!({ "pid": info.pid, "address": addr, "log": log })))?,
-        false => out.text(&format!("blob server started: pid {}, {addr}\n", info.pid))?,
+    if globals.json {
+        out.text(&format!("{}\n", json!({ "pid": info.pid, "address": addr, "log": log })))?;
+    } else {
+        out.text(&format!("blob server started: pid {}, {addr}\n", info.pid))?;
     }
     out.flush()
 }
@@ -159,7 +160,7 @@ pub fn exec_in_new_session(args: SessionArgs) -> Failure {
     // `setsid` fails only for a process group leader, which `start` never creates.
     let _ = rustix::process::setsid();
     if let Err(error) = set_cloexec_on_inherited_fds() {
-        return Failure::usage(format!("cannot look at the descriptors of this process: {error}"));
+        return Failure::usage(format!("cannot close inherited file descriptors: {error}"));
     }
     let mut argv = args.program.iter();
     let program = argv.next().map_or(OsStr::new(PROGRAM), OsString::as_os_str);
@@ -188,10 +189,8 @@ fn set_cloexec_on_inherited_fds() -> io::Result<()> {
 
 fn already_running(server: &RunningServer) -> Failure {
     let location = server.pid_and_addr();
-    let suffix = match server.is_managed() {
-        true => String::new(),
-        false => format!(" (the hub {})", server.run_file.ready.name),
-    };
+    let suffix =
+        if server.is_managed() { String::new() } else { format!(" (the hub {})", server.run_file.ready.name) };
     Failure::new(Exit::Rejected, format!("already running: {location}{suffix}"))
 }
 
@@ -244,8 +243,10 @@ fn rotate_log(path: &Path) -> io::Result<File> {
 /// Prints the tail of the server's log and adds the log's path to the failure message.
 fn with_log_tail(failure: Failure, log: &Path) -> Failure {
     let lines = tail(log).unwrap_or_default();
-    lines.iter().for_each(|line| print_notice(line));
-    let note = if lines.is_empty() { "it wrote nothing to" } else { "above is the end of" };
+    for line in &lines {
+        print_notice(line);
+    }
+    let note = if lines.is_empty() { "nothing was logged to" } else { "the lines above are from" };
     Failure { message: format!("{}; {note} {}", failure.message, log.display()), ..failure }
 }
 

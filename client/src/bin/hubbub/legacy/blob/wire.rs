@@ -43,10 +43,11 @@ fn quote_ascii(text: &str) -> String {
     let mut out = String::with_capacity(quoted.len());
     let mut utf16 = [0; 2];
     for ch in quoted.chars() {
-        match ch.is_ascii() {
-            true => out.push(ch),
-            false => {
-                ch.encode_utf16(&mut utf16).iter().for_each(|unit| out.push_str(&format!("\\u{unit:04x}")))
+        if ch.is_ascii() {
+            out.push(ch);
+        } else {
+            for unit in ch.encode_utf16(&mut utf16).iter() {
+                out.push_str(&format!("\\u{unit:04x}"));
             }
         }
     }
@@ -57,7 +58,7 @@ fn quote_ascii(text: &str) -> String {
 pub fn parse_integer(text: &str) -> Result<String, String> {
     let (sign, digits) = text.strip_prefix('-').map_or(("", text), |digits| ("-", digits));
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err("try a whole number such as 75".into());
+        return Err("expected an integer, such as 75".into());
     }
     let digits = digits.trim_start_matches('0');
     Ok(if digits.is_empty() { "0".into() } else { format!("{sign}{digits}") })
@@ -96,20 +97,20 @@ impl ResponseDecoder {
                 let declared = u32::from_le_bytes(*head) as usize;
                 if declared > MAX_RESPONSE_LEN {
                     return Err(format!(
-                        "it announces {declared} bytes; {MAX_RESPONSE_LEN} are the most that is read"
+                        "response length of {declared} bytes exceeds the limit of {MAX_RESPONSE_LEN}"
                     ));
                 }
                 match body.len() {
                     len if len < declared => Ok(None),
                     len if len == declared => validate_json(body).map(Some),
-                    _ => Err(format!("it goes on after the {declared} bytes that it announced")),
+                    _ => Err(format!("trailing data after the {declared}-byte response")),
                 }
             }
             // Only the new bytes need searching: earlier ones contained no line feed.
             Framing::Bare => match memchr::memchr(b'\n', bytes) {
                 Some(end) if end + 1 == bytes.len() => validate_json(&self.bytes[..offset + end]).map(Some),
-                Some(_) => Err("it goes on after its line".into()),
-                None if self.bytes.len() > MAX_RESPONSE_LEN => Err(format!("it is longer than {MAX_RESPONSE_LEN} bytes")),
+                Some(_) => Err("trailing data after the response line".into()),
+                None if self.bytes.len() > MAX_RESPONSE_LEN => Err(format!("response is longer than {MAX_RESPONSE_LEN} bytes")),
                 None => Ok(None),
             },
         }
@@ -118,20 +119,20 @@ impl ResponseDecoder {
     /// Returns the error message for a connection that closed before the response was complete.
     fn truncation_message(&self) -> String {
         match (self.framing, self.bytes.split_first_chunk::<4>()) {
-            (_, None) if self.bytes.is_empty() => "it closed the connection without an answer".into(),
+            (_, None) if self.bytes.is_empty() => "connection closed without a response".into(),
             (Framing::LengthPrefixed, Some((head, body))) => {
-                format!("its answer ends after {} of {} bytes", body.len(), u32::from_le_bytes(*head))
+                format!("response truncated after {} of {} bytes", body.len(), u32::from_le_bytes(*head))
             }
-            _ => format!("its answer ends after {} bytes", self.bytes.len()),
+            _ => format!("response truncated after {} bytes", self.bytes.len()),
         }
     }
 }
 
 fn validate_json(response: &[u8]) -> Result<String, String> {
-    let text = std::str::from_utf8(response).map_err(|_| "its answer is not UTF-8".to_owned())?;
+    let text = std::str::from_utf8(response).map_err(|_| "response is not valid UTF-8".to_owned())?;
     match serde_json::from_str::<&RawValue>(text) {
         Ok(_) => Ok(text.to_owned()),
-        Err(error) => Err(format!("its answer is no JSON: {error}")),
+        Err(error) => Err(format!("response is not valid JSON: {error}")),
     }
 }
 
@@ -141,7 +142,10 @@ pub fn parse_error(response: &str) -> Option<Failure> {
     struct ErrorResponse {
         error: String,
     }
-    let parsed = response.starts_with('{').then(|| serde_json::from_str::<ErrorResponse>(response).ok()).flatten()?;
+    if !response.starts_with('{') {
+        return None;
+    }
+    let parsed: ErrorResponse = serde_json::from_str(response).ok()?;
     Some(Failure::new(Exit::Rejected, parsed.error))
 }
 
@@ -260,7 +264,7 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_is_independent_of_chunking(words in vec(".{0,20}", 0..20), sizes in vec(1_usize..30, 1..40)) {
-            let json = serde_json::to_string(&words).expect("texts become JSON");
+            let json = serde_json::to_string(&words).expect("strings are serializable");
             for (framing, encoded) in [
                 (Framing::LengthPrefixed, framed(json.as_bytes())),
                 (Framing::Bare, format!("{json}\n").into_bytes()),
@@ -268,7 +272,7 @@ mod tests {
                 let (mut decoder, mut rest) = (ResponseDecoder::new(framing), &encoded[..]);
                 let mut sizes = sizes.iter().cycle();
                 loop {
-                    let (chunk, tail) = rest.split_at(rest.len().min(*sizes.next().expect("they repeat")));
+                    let (chunk, tail) = rest.split_at(rest.len().min(*sizes.next().expect("the cycle is infinite")));
                     rest = tail;
                     let result = decoder.feed(chunk);
                     if rest.is_empty() {
@@ -276,7 +280,7 @@ mod tests {
                         break;
                     }
                     prop_assert_eq!(result, Ok(None));
-                    prop_assert!(decoder.truncation_message().contains("ends after"));
+                    prop_assert!(decoder.truncation_message().contains("truncated after"));
                 }
             }
         }
@@ -302,14 +306,14 @@ mod tests {
 
     #[test]
     fn malformed_responses_are_rejected() {
-        let error_for = |framing, bytes: &[u8]| ResponseDecoder::new(framing).feed(bytes).expect_err("no answer");
+        let error_for = |framing, bytes: &[u8]| ResponseDecoder::new(framing).feed(bytes).expect_err("malformed response");
         let huge = error_for(Framing::LengthPrefixed, &[0xff; 4]);
         assert!(huge.contains("4294967295") && huge.contains(&MAX_RESPONSE_LEN.to_string()), "{huge}");
-        assert!(error_for(Framing::LengthPrefixed, &[framed(b"1"), vec![b'2']].concat()).contains("goes on"));
-        assert!(error_for(Framing::LengthPrefixed, &framed(b"[3, 5")).contains("no JSON"));
-        assert!(error_for(Framing::LengthPrefixed, &framed(b"")).contains("no JSON"));
+        assert!(error_for(Framing::LengthPrefixed, &[framed(b"1"), vec![b'2']].concat()).contains("trailing data"));
+        assert!(error_for(Framing::LengthPrefixed, &framed(b"[3, 5")).contains("not valid JSON"));
+        assert!(error_for(Framing::LengthPrefixed, &framed(b"")).contains("not valid JSON"));
         assert!(error_for(Framing::LengthPrefixed, &framed(b"\xff")).contains("UTF-8"));
-        assert!(error_for(Framing::Bare, b"1\n2").contains("goes on"));
+        assert!(error_for(Framing::Bare, b"1\n2").contains("trailing data"));
         assert!(error_for(Framing::Bare, &vec![b'1'; MAX_RESPONSE_LEN + 1]).contains("longer"));
     }
 
@@ -318,14 +322,14 @@ mod tests {
         let mut decoder = ResponseDecoder::new(Framing::LengthPrefixed);
         assert_eq!(decoder.feed(&(MAX_RESPONSE_LEN as u32).to_le_bytes()), Ok(None));
         assert!(decoder.bytes.capacity() < 1024);
-        assert_eq!(decoder.truncation_message(), format!("its answer ends after 0 of {MAX_RESPONSE_LEN} bytes"));
+        assert_eq!(decoder.truncation_message(), format!("response truncated after 0 of {MAX_RESPONSE_LEN} bytes"));
         let message = ResponseDecoder::new(Framing::LengthPrefixed).truncation_message();
-        assert_eq!(message, "it closed the connection without an answer");
+        assert_eq!(message, "connection closed without a response");
     }
 
     #[test]
     fn only_error_objects_are_failures() {
-        let failure = parse_error("{\"error\": \"invalid request\"}").expect("a refusal");
+        let failure = parse_error("{\"error\": \"invalid request\"}").expect("an error response");
         assert_eq!((failure.exit, failure.message.as_str()), (Exit::Rejected, "invalid request"));
         for response in ["[3, 5, 5]", "true", "144", "{\"error\": 1}", "{}"] {
             assert!(parse_error(response).is_none(), "{response}");

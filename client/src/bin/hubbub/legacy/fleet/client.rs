@@ -41,10 +41,10 @@ Examples:
   hubbub legacy fleet client --runtime 15 --chunk-size 10 --file-size 50
   hubbub legacy fleet client --at fleet.example --dir /mnt/disk --runtime 2m
 
-It writes files to a new folder, syncs each chunk to the disk, keeps at most two files, and removes \
-the folder at the end. A MB is 1,000,000 bytes. If five clients are running already, it waits in line. \
-Exit codes: 2 wrong parameters, or a folder or disk that cannot be used; 3 no coordinator, or it went \
-away; 128 plus the signal's number after a signal.")]
+The client writes files to a new directory, syncs each chunk to disk, keeps at most two files, and removes \
+the directory on exit. 1 MB is 1,000,000 bytes. If five clients are already running, it waits in a queue. \
+Exit codes: 2 invalid parameters, or an unusable directory or disk; 3 coordinator unreachable or \
+disconnected; 128 plus the signal number after a signal.")]
 pub struct ClientArgs {
     /// How long to write, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "15", value_parser = parse_timeout)]
@@ -64,7 +64,7 @@ pub struct ClientArgs {
 }
 
 fn parse_megabytes(text: &str) -> Result<f64, String> {
-    text.parse().map_err(|_| "try a number of MB, such as 10 or 12.5".to_owned())
+    text.parse().map_err(|_| "expected a size in MB, such as 10 or 12.5".to_owned())
 }
 
 /// Runs `hubbub legacy fleet client`.
@@ -98,14 +98,13 @@ pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Resul
 /// Creates a temporary directory in `parent` and checks that there is space for two files.
 fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abort> {
     let write_error = |error: std::io::Error| {
-        local_error(format!("cannot write in {}: {error}; name another folder with --dir", parent.display()))
+        local_error(format!("cannot write in {}: {error}; choose another directory with --dir", parent.display()))
     };
     let dir = WorkDir::create(parent, folder::PREFIX).map_err(write_error)?;
     let free = folder::available_space(dir.path()).map_err(write_error)?;
     if free < plan.required_space() {
         return Err(local_error(format!(
-            "the disk has not enough room: two files need {:.1} MB, and {:.1} MB are free in {}; lower --file-size \
-             or name another folder with --dir",
+            "not enough disk space: two files need {:.1} MB, and {:.1} MB are free in {}; lower --file-size or choose another directory with --dir",
             plan.required_space() as f64 / MB,
             free as f64 / MB,
             parent.display()
@@ -134,7 +133,7 @@ impl Summary {
     fn text(&self, plan: &Plan) -> String {
         let (cpu, memory) = (self.cpu, self.mean_memory());
         format!(
-            "client {} done: {:.1} s, {} files of {} MB, {:.0} MB in all, cpu {cpu:.1} %, memory {memory:.2} %\n",
+            "client {} done: {:.1} s, {} files of {} MB, {:.0} MB total, cpu {cpu:.1} %, memory {memory:.2} %\n",
             escape_text(&self.id),
             self.elapsed.as_secs_f64(),
             self.files,
@@ -212,8 +211,8 @@ impl Session<'_> {
         self.coordinator.stage = Stage::Writing;
         let mut monitor = writer.start_writing().await?;
         let started = Instant::now();
-        let (writes, runs) = (writer.dir.display(), humantime::format_duration(self.plan.runtime));
-        self.log(&format!("started: writing into {writes} for {runs}"));
+        let runtime = humantime::format_duration(self.plan.runtime);
+        self.log(&format!("started: writing to {} for {runtime}", writer.dir.display()));
         let elapsed = self.supervise_writer(writer, signals, &mut monitor, started).await?;
         // Send a final sample if there has been none yet. Otherwise skip it if it covers less than
         // half an interval, because the coordinator weights all samples equally.
@@ -262,13 +261,13 @@ impl Session<'_> {
                 }
                 Some((other, None)) => return Err(self.coordinator.not_a_coordinator(other)),
                 None if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
-                    let message = "the time limit is over, and no place was free";
+                    let message = "timed out waiting for a free slot";
                     return Err(Failure::timeout(message).into());
                 }
                 None => {
                     notice_at = None;
                     self.coordinator.stage = Stage::Queued;
-                    self.log("waiting in line: as many run already as may run at once");
+                    self.log("waiting in line: the maximum number of clients is already running");
                 }
             }
         }
@@ -289,7 +288,7 @@ impl Session<'_> {
         match select(wait, Timer::after(timeout)).await {
             Either::Left((result, _)) => result,
             Either::Right(_) => {
-                Err(Failure::timeout("the coordinator gave an id, and did not say run_tests").into())
+                Err(Failure::timeout("the coordinator assigned an id but did not send run_tests").into())
             }
         }
     }
@@ -355,7 +354,7 @@ impl Session<'_> {
             };
             match event {
                 Event::Tick if Instant::now() >= deadline => {
-                    return Err(hang_error("time"));
+                    return Err(hang_error("its run time ended"));
                 }
                 Event::Tick => {}
                 Event::Coordinator(line) => self.log(&unexpected_line_message(&line)),
@@ -426,9 +425,9 @@ enum Event {
 }
 
 fn monitor_error(error: std::io::Error) -> Abort {
-    local_error(format!("cannot measure the writer: {error}"))
+    local_error(format!("cannot read the writer's resource usage: {error}"))
 }
 
 fn unexpected_line_message(line: &str) -> String {
-    format!("the coordinator said what makes no sense here: {line}")
+    format!("unexpected line from the coordinator: {line}")
 }

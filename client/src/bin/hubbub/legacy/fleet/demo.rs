@@ -41,8 +41,8 @@ Examples:
   hubbub legacy fleet demo
   hubbub legacy fleet demo --runtime 5 --json
 
-The coordinator is a separate hub on free ports. The clients write to the disk as fast as it allows, and \
-need some hundred MB there. Everything is removed at the end. The exit code is 1 if a client was aborted.")]
+The coordinator is a separate hub on free ports. The clients write as fast as the disk allows and need a \
+few hundred MB. All files are removed on exit. Exits with 1 if a client was aborted.")]
 pub struct DemoArgs {
     /// How long the longest-running client writes, in seconds
     #[arg(long, value_name = "SECONDS", default_value = "15", value_parser = parse_timeout)]
@@ -65,7 +65,7 @@ pub async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
     // The path must be absolute because the hub runs with a different working directory.
     let created = std::path::absolute(&parent).and_then(|absolute| WorkDir::create(&absolute, "hubbub-fleet-demo"));
     let dir = created.map_err(|error| {
-        local_error(format!("cannot write in {}: {error}; name another folder with --dir", parent.display()))
+        local_error(format!("cannot write in {}: {error}; choose another directory with --dir", parent.display()))
     })?;
     let mut children = Vec::new();
     let result = run_demo(&args, dir.path(), &mut children, &mut signals).await;
@@ -102,13 +102,13 @@ async fn run_demo(
     let fleet_addr = hub
         .legacy
         .get("fleet")
-        .ok_or_else(|| local_error("this hubbubd does not know the fleet protocol"))?
+        .ok_or_else(|| local_error("this hubbubd does not support the fleet protocol"))?
         .to_string();
     let options = Options::new(hub.client_addr.to_string()).agent("hubbub legacy fleet demo");
     let client = options.reconnect(false).follow_redirects(false).connect().await?;
     let events = client.subscribe([ALL_CHANNELS]).await?;
     let hub_addr = hub.client_addr;
-    print_notice(&format!("the coordinator listens on {fleet_addr}; watch it: hubbub -s {hub_addr} sub '{ALL_CHANNELS}'"));
+    print_notice(&format!("coordinator listening on {fleet_addr}; follow its events with: hubbub -s {hub_addr} sub '{ALL_CHANNELS}'"));
     let mut monitor = RunMonitor { events, rows: Vec::new(), report: None };
     let mut client_stderrs = Vec::new();
     for (fraction, chunk, file) in CLIENTS {
@@ -124,7 +124,8 @@ async fn run_demo(
         children.push(child);
     }
     let deadline = Instant::now() + args.runtime + TIMEOUT;
-    let (mut status_area, mut last_draw) = (StatusArea::new(true), None);
+    let mut status_area = StatusArea::new(true);
+    let mut last_draw = None;
     let report = loop {
         let all_exited = children.iter_mut().skip(1).all(|child| matches!(child.try_status(), Ok(Some(_))));
         // If a client started late or was rejected, no single report covers all clients.
@@ -134,7 +135,7 @@ async fn run_demo(
             break Ok(report);
         }
         if Instant::now() >= deadline {
-            break Err(Failure::timeout("the run has not ended in time").into());
+            break Err(Failure::timeout("timed out waiting for the run to finish").into());
         }
         if all_exited && monitor.rows.is_empty() {
             break Err(local_error("no client ran"));
@@ -210,11 +211,12 @@ async fn start_hub(
     let startup = interruptible(signals, wait_until_ready(&mut child, &ready_file, TIMEOUT)).await;
     children.push(child);
     startup?.map_err(|exit| {
-        let Some(status) = exit else { return Failure::timeout("the hub did not serve in time").into() };
+        let Some(status) = exit else { return Failure::timeout("timed out waiting for the hub to start").into() };
         let last_line = tail(&log).unwrap_or_default().pop();
-        let last_line = last_line.map_or("it said nothing".to_owned(), |line| format!("it said: {}", escape_text(&line)));
+        let last_line = last_line
+            .map_or("its log is empty".to_owned(), |line| format!("last log line: {}", escape_text(&line)));
         let exit_status = crate::exec::describe_status(status);
-        local_error(format!("the hub {} ended before it served, {exit_status}; {last_line}", program.display()))
+        local_error(format!("the hub {} exited during startup with {exit_status}; {last_line}", program.display()))
     })
 }
 
@@ -269,7 +271,7 @@ impl RunMonitor {
             }
             Some(Delivery::Gap(_) | Delivery::Reconnected) => Ok(()),
             Some(Delivery::Disconnected) | None => {
-                Err(Failure::new(Exit::NoConnection, "the coordinator went away"))
+                Err(Failure::new(Exit::NoConnection, "lost the connection to the coordinator"))
             }
         }
     }

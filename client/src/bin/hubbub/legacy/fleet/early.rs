@@ -33,7 +33,7 @@ impl Abort {
             // No other signal is handled.
             _ => "SIGTERM",
         };
-        print_error(&format!("stopped by {name}; all is cleaned up"));
+        print_error(&format!("stopped by {name}; cleanup complete"));
         std::process::exit(128 + signal as i32)
     }
 }
@@ -46,7 +46,7 @@ pub fn local_error(message: impl Into<String>) -> Abort {
 /// Registers handlers for the signals that stop a command.
 pub fn stop_signals() -> Result<Signals, Failure> {
     Signals::new([Signal::Int, Signal::Term, Signal::Hup])
-        .map_err(|error| Failure::usage(format!("cannot listen to signals: {error}")))
+        .map_err(|error| Failure::usage(format!("cannot install signal handlers: {error}")))
 }
 
 /// Awaits `future`, unless a signal arrives first.

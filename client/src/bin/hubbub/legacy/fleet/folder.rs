@@ -86,8 +86,8 @@ mod tests {
         let dir = WorkDir::create(parent.path(), PREFIX).unwrap();
         assert!(is_fresh(dir.path()).unwrap());
         fs::write(dir.path().join("file"), "x").unwrap();
-        assert!(!is_fresh(dir.path()).unwrap(), "somebody's files are in it");
-        assert!(!is_fresh(parent.path()).unwrap(), "it has another name");
+        assert!(!is_fresh(dir.path()).unwrap(), "the directory is not empty");
+        assert!(!is_fresh(parent.path()).unwrap(), "the name lacks the prefix");
         assert!(available_space(dir.path()).unwrap() > 0);
         drop(dir);
         assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 0);

@@ -48,7 +48,8 @@ impl ProcessMonitor {
         let now = Instant::now();
         let cpu = cpu_percent(ticks.saturating_sub(self.last_ticks), now.saturating_duration_since(self.last_sampled_at));
         let bytes = pages as f64 * rustix::param::page_size() as f64;
-        (self.last_ticks, self.last_sampled_at) = (ticks, now);
+        self.last_ticks = ticks;
+        self.last_sampled_at = now;
         Ok(Sample { cpu, memory: 100.0 * bytes / self.total_memory.max(1) as f64 })
     }
 }
@@ -63,7 +64,7 @@ fn cpu_percent(ticks: u64, time: Duration) -> f64 {
 fn read_stat(pid: u32) -> io::Result<(u64, u64)> {
     let path = format!("/proc/{pid}/stat");
     let stat = fs::read_to_string(&path)?;
-    parse_stat(&stat).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("{path} is not as usual")))
+    parse_stat(&stat).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse {path}")))
 }
 
 fn parse_stat(stat: &str) -> Option<(u64, u64)> {

@@ -29,8 +29,8 @@ Examples:
   hubbub legacy fleet report                  the last run's report
   hubbub legacy fleet runs
 
-The coordinator is part of the server: hubbubd --legacy fleet. Five clients run at once; others wait in \
-line. A run ends when all its clients have left.")]
+The coordinator is part of the server: hubbubd --legacy fleet. Five clients run concurrently and the rest \
+wait in a queue. A run ends when all of its clients have disconnected.")]
 pub struct FleetArgs {
     #[arg(long, global = true, value_name = "ADDR", help = at_help(&FLEET))]
     at: Option<String>,
@@ -51,12 +51,12 @@ enum FleetCommand {
 /// Runs `hubbub legacy fleet`.
 pub async fn run(globals: &Globals, args: FleetArgs) -> Result<(), Failure> {
     let hint = match args.command {
-        FleetCommand::Demo(_) => Some("fleet demo starts a coordinator of its own"),
-        FleetCommand::Report(_) | FleetCommand::Runs(_) => Some("fleet report and runs ask the hub, which --server names"),
+        FleetCommand::Demo(_) => Some("fleet demo starts its own coordinator"),
+        FleetCommand::Report(_) | FleetCommand::Runs(_) => Some("fleet report and fleet runs use --server"),
         FleetCommand::Client(_) | FleetCommand::Writer(_) => None,
     };
     if let (Some(hint), Some(_)) = (hint, &args.at) {
-        return Err(Failure::usage(format!("--at is for fleet client; {hint}")));
+        return Err(Failure::usage(format!("--at only applies to fleet client; {hint}")));
     }
     match args.command {
         FleetCommand::Client(inner) => client::run(globals, args.at.as_deref(), inner).await,

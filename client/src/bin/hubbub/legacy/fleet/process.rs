@@ -52,7 +52,7 @@ impl WriterProcess {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
         let mut child = command.spawn().map_err(spawn_error)?;
         let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
-            return Err(local_error("cannot start the writer: it has no pipes"));
+            return Err(local_error("cannot start the writer: missing stdin or stdout pipe"));
         };
         let dir = dir.path().to_owned();
         Ok(WriterProcess { child, dir, lines: Lines::new(stdout), stdin: Some(stdin) })
@@ -70,13 +70,13 @@ impl WriterProcess {
     /// Signals the writer to start writing, and returns a monitor for its resource usage.
     pub async fn start_writing(&mut self) -> Result<ProcessMonitor, Abort> {
         let monitor = ProcessMonitor::new(self.child.id())
-            .map_err(|error| local_error(format!("cannot measure the writer: {error}")))?;
+            .map_err(|error| local_error(format!("cannot read the writer's resource usage: {error}")))?;
         if let Some(stdin) = &mut self.stdin {
             let sent = async {
                 stdin.write_all(b"go\n").await?;
                 stdin.flush().await
             };
-            sent.await.map_err(|error| local_error(format!("the writer has ended: {error}")))?;
+            sent.await.map_err(|error| local_error(format!("the writer has exited: {error}")))?;
         }
         Ok(monitor)
     }
@@ -85,11 +85,11 @@ impl WriterProcess {
     /// it is stopped.
     pub async fn next_progress(&mut self) -> Result<Progress, Abort> {
         loop {
-            let line = self.lines.next().await.map_err(|error| local_error(format!("the writer: {error}")))?;
+            let line = self.lines.next().await.map_err(|error| local_error(format!("cannot read from the writer: {error}")))?;
             let Some(line) = line else {
                 let status = self.child.status().await;
                 let exit_status = status.map_or_else(|e| e.to_string(), crate::exec::describe_status);
-                return Err(local_error(format!("the writer was ended from outside, with {exit_status}")));
+                return Err(local_error(format!("the writer terminated unexpectedly with {exit_status}")));
             };
             let (keyword, argument) = line.split_once(' ').unwrap_or((&line, ""));
             let number = argument.parse().unwrap_or(0);
@@ -99,7 +99,7 @@ impl WriterProcess {
                 "roll" => return Ok(Progress::Rolled(number)),
                 "over" => return Ok(Progress::Finished(Duration::from_micros(number))),
                 "failed" => return Err(local_error(argument)),
-                other => print_error(&format!("the writer said {other}")),
+                other => print_error(&format!("unexpected message from the writer: {other}")),
             }
         }
     }
@@ -119,22 +119,19 @@ impl WriterProcess {
     /// Closes the writer's stdin and waits for it to exit.
     pub async fn finish(&mut self) -> Result<(), Abort> {
         self.stdin = None;
-        match self.wait_for_exit().await? {
-            true => Ok(()),
-            false => Err(hang_error("work")),
-        }
+        if self.wait_for_exit().await? { Ok(()) } else { Err(hang_error("its work was done")) }
     }
 
     /// Kills the writer and waits for it to exit.
     pub async fn kill(&mut self) -> Result<(), Abort> {
         let _ = self.child.kill();
-        match self.wait_for_exit().await? {
-            true => Ok(()),
-            false => Err(local_error(format!(
-                "the writer cannot be ended, as where a disk hangs; its folder {} stays",
-                self.dir.display()
-            ))),
+        if self.wait_for_exit().await? {
+            return Ok(());
         }
+        Err(local_error(format!(
+            "cannot kill the writer, possibly because the disk is unresponsive; {} was not removed",
+            self.dir.display()
+        )))
     }
 
     /// Returns `true` if the writer exits within the grace period.
@@ -152,5 +149,5 @@ impl WriterProcess {
 /// Creates the error for a writer that is still running a grace period after `event`.
 pub fn hang_error(event: &str) -> Abort {
     let seconds = WRITER_GRACE_PERIOD.as_secs();
-    local_error(format!("the writer did not end within {seconds} s after its {event}: a disk that hangs?"))
+    local_error(format!("the writer did not stop within {seconds} s after {event}; the disk may be unresponsive"))
 }

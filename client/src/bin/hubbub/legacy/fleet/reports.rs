@@ -47,7 +47,7 @@ pub async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Failure> 
             Exit::Rejected,
             match &args.run {
                 Some(run) => {
-                    format!("the hub remembers no run {}; hubbub legacy fleet runs lists them", escape_text(run))
+                    format!("no report for run {}; list the runs with `hubbub legacy fleet runs`", escape_text(run))
                 }
                 None => "this hub has no reports of finished fleet runs".to_owned(),
             },
@@ -75,7 +75,7 @@ pub async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
     let mut table = Table::new(&[
         ("RUN", Align::Left),
         ("STARTED", Align::Left),
-        ("TOOK", Align::Right),
+        ("DURATION", Align::Right),
         ("CLIENTS", Align::Right),
         ("PASSED", Align::Right),
         ("ABORTED", Align::Right),

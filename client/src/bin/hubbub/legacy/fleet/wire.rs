@@ -51,7 +51,7 @@ impl Coordinator {
         let connecting = with_timeout(timeout, async { Ok(TcpStream::connect(&*addrs).await?) });
         let stream = connecting.await.map_err(|error| match error {
             RequestError::Io(error) => connect_failure(error.to_string()),
-            _ => connect_failure("it does not answer".to_owned()),
+            _ => connect_failure("connection timed out".to_owned()),
         })?;
         // Disable Nagle's algorithm so that heartbeats are not delayed.
         let _ = stream.set_nodelay(true);
@@ -68,7 +68,7 @@ impl Coordinator {
     pub async fn recv(&mut self, signals: &mut Signals) -> Result<String, Abort> {
         match interruptible(signals, self.lines.next()).await? {
             Ok(Some(line)) => Ok(line),
-            Ok(None) => Err(self.connection_lost("it closed the connection")),
+            Ok(None) => Err(self.connection_lost("connection closed by peer")),
             Err(error) => Err(self.connection_lost(&error.to_string())),
         }
     }
@@ -76,7 +76,7 @@ impl Coordinator {
     /// Creates the error for an invalid response to `get_cid`, which suggests that the peer is not
     /// a coordinator.
     pub fn not_a_coordinator(&self, response: &str) -> Abort {
-        let message = format!("no coordinator at {}: it said {}; {HINT}", self.addr, escape_text(response));
+        let message = format!("no coordinator at {}: unexpected response {}; {HINT}", self.addr, escape_text(response));
         Failure::new(Exit::NoConnection, message).into()
     }
 
@@ -84,14 +84,14 @@ impl Coordinator {
         let addr = &self.addr;
         let message = match self.stage {
             Stage::IdRequested => format!(
-                "no id from {addr} ({reason}), so nothing was written: it is no coordinator, or its line is full; {HINT}"
+                "no id from {addr} ({reason}), so nothing was written: it is not a coordinator, or its queue is full; {HINT}"
             ),
             Stage::Queued => {
-                format!("the coordinator went away while this client waited in line ({reason}); nothing was written")
+                format!("the coordinator disconnected while this client was queued ({reason}); nothing was written")
             }
-            Stage::IdAssigned => format!("the coordinator went away before the start ({reason}); nothing was written"),
+            Stage::IdAssigned => format!("the coordinator disconnected before the test started ({reason}); nothing was written"),
             Stage::Writing => {
-                format!("the coordinator went away ({reason}); the writing was stopped and its files removed")
+                format!("the coordinator disconnected ({reason}); writing was stopped and the files were removed")
             }
         };
         Failure::new(Exit::NoConnection, message).into()
@@ -119,7 +119,7 @@ impl<R: AsyncRead + Unpin> Lines<R> {
                 return Ok(Some(String::from_utf8_lossy(line).into_owned()));
             }
             if self.buffer.len() > MAX_LINE_LEN {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, "a line without an end"));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "line too long"));
             }
             let mut chunk = [0; 1024];
             match self.reader.read(&mut chunk).await? {

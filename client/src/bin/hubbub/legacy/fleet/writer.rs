@@ -54,7 +54,7 @@ pub struct WriterArgs {
 pub fn run(args: &WriterArgs) -> Result<(), Failure> {
     // The directory is removed recursively on exit, so reject one that may hold other data.
     if !folder::is_fresh(&args.dir).unwrap_or(false) {
-        let message = "the writer takes a fresh folder of `hubbub legacy fleet client`, which starts it";
+        let message = "the writer requires an empty directory created by `hubbub legacy fleet client`";
         return Err(Failure::usage(message));
     }
     // Install the cleanup handler before requesting the parent-death signal.
@@ -63,7 +63,7 @@ pub fn run(args: &WriterArgs) -> Result<(), Failure> {
     // also covers a parent that has already died.
     let death_signal = set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
     signal_handler.and(death_signal.map_err(io::Error::from))
-        .map_err(|error| Failure::usage(format!("cannot watch over the parent process: {error}")))?;
+        .map_err(|error| Failure::usage(format!("cannot monitor the parent process: {error}")))?;
     let mut writer = Writer::new(args);
     let mut stdin = io::stdin().lock();
     let result = (|| {
@@ -212,7 +212,8 @@ impl<'a> Writer<'a> {
 
     /// Deletes the trial file and resets the counters.
     fn discard_trial(&mut self) -> io::Result<()> {
-        (self.current_file, self.bytes_written) = (None, 0);
+        self.current_file = None;
+        self.bytes_written = 0;
         remove_file(&self.path(0))
     }
 

@@ -48,15 +48,15 @@ fn parse_response(bytes: &[u8]) -> Result<Points, RequestError> {
             _ => SUFFIX[index - RANDOM_END],
         };
         if *byte != expected {
-            return protocol_error(format!("this is not a points server: byte {index} is {byte:#04x}, not {expected:#04x}"));
+            return protocol_error(format!("not a points server: byte {index} is {byte:#04x}, not {expected:#04x}"));
         }
     }
     match bytes.len() {
         RESPONSE_LEN => {}
         len @ ..RESPONSE_LEN => {
-            return Err(RequestError::Truncated(format!("it closed the connection after {len} of {RESPONSE_LEN} bytes")))
+            return Err(RequestError::Truncated(format!("connection closed after {len} of {RESPONSE_LEN} bytes")))
         }
-        _ => return protocol_error(format!("it sends more than the {RESPONSE_LEN} bytes of a points server")),
+        _ => return protocol_error(format!("received more than the {RESPONSE_LEN} bytes of a points response")),
     }
     let mut random = [0; RANDOM_LEN];
     random.copy_from_slice(&bytes[RANDOM_START..RANDOM_END]);
@@ -89,7 +89,7 @@ mod tests {
     fn documented_example_is_decoded() {
         let bytes = response_with([853_531_890, 3_646_191_456, 2_673_400_256, 1_713_150_221]);
         assert_eq!(
-            parse_response(&bytes).expect("an answer").to_string(),
+            parse_response(&bytes).expect("valid response").to_string(),
             "First point:  A ( -0.602543241252, 0.697890207567 )\n\
              Second point: B ( 0.244899004988, -0.202252262552 )\n"
         );
@@ -105,11 +105,11 @@ mod tests {
         }
         assert!(matches!(parse_response(&[]), Err(RequestError::Closed)));
         for len in 1..RESPONSE_LEN {
-            let error = parse_response(&valid[..len]).expect_err("it is cut");
-            assert!(matches!(&error, RequestError::Truncated(message) if message.contains("closed the connection")), "{error:?}");
+            let error = parse_response(&valid[..len]).expect_err("truncated response");
+            assert!(matches!(&error, RequestError::Truncated(message) if message.contains("connection closed")), "{error:?}");
         }
         let assert_rejected = |bytes: &[u8], expected: &str| {
-            let error = parse_response(bytes).expect_err("it is wrong");
+            let error = parse_response(bytes).expect_err("invalid response");
             assert!(matches!(&error, RequestError::Protocol(message) if message.contains(expected)), "{error:?}");
         };
         assert_rejected(&[&valid[..], b"x"].concat(), "more than the 81 bytes");

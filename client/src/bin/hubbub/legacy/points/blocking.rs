@@ -86,6 +86,6 @@ mod tests {
         assert_ne!(first.bytes, second.bytes);
         let addr = server.addr();
         drop(server);
-        assert!(fetch(addr).is_err(), "nobody listens any more");
+        assert!(fetch(addr).is_err(), "the listener should be closed");
     }
 }

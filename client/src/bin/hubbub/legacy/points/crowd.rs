@@ -76,12 +76,15 @@ impl LoadResult {
 
     fn record_failure(&mut self, error: RequestError) {
         let kind = classify(&error);
-        let counts = FAILURE_KINDS.iter().zip(&mut self.failed);
-        counts.filter(|((candidate, ..), _)| *candidate == kind).for_each(|(_, count)| *count += 1);
+        for ((candidate, ..), count) in FAILURE_KINDS.iter().zip(&mut self.failed) {
+            if *candidate == kind {
+                *count += 1;
+            }
+        }
         self.first_failure.get_or_insert_with(|| match error {
             RequestError::Io(error) => error.to_string(),
-            RequestError::Timeout(timeout) => format!("no answer in {}", humantime::format_duration(timeout)),
-            RequestError::Closed => format!("it {CLOSED_MESSAGE}"),
+            RequestError::Timeout(timeout) => format!("no response within {}", humantime::format_duration(timeout)),
+            RequestError::Closed => CLOSED_MESSAGE.to_owned(),
             RequestError::Truncated(message) | RequestError::Protocol(message) => message,
         });
     }
@@ -180,7 +183,7 @@ mod tests {
 
     #[test]
     fn concurrency_limit_is_respected() {
-        let addr = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])).expect("it is there"));
+        let addr = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])).expect("the client is connected"));
         let result = run_test(addr, 50, 7, TIMEOUT);
         assert_eq!((result.served(), result.failed), (50, [0; FAILURE_KIND_COUNT]));
         assert!((1..=7).contains(&result.peak_concurrency), "{}", result.peak_concurrency);
@@ -189,7 +192,7 @@ mod tests {
 
     #[test]
     fn requested_concurrency_is_reached() {
-        let addr = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])).expect("it is there"));
+        let addr = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])).expect("the client is connected"));
         let result = run_test(addr, 60, 50, TIMEOUT);
         assert_eq!((result.served(), result.peak_concurrency), (60, 50));
     }
@@ -203,20 +206,20 @@ mod tests {
         let closed = getsockname(&reserved).ok().and_then(|addr| addr.try_into().ok()).expect("an address");
         let refused = run_test(closed, 3, 3, TIMEOUT);
         assert_eq!((refused.served(), refused.failure_count(FailureKind::Refused)), (0, 3));
-        let truncated = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])[..80]).expect("it is there"));
+        let truncated = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])[..80]).expect("the client is connected"));
         let truncated = run_test(truncated, 2, 2, TIMEOUT);
         assert_eq!(truncated.failure_count(FailureKind::WrongBytes), 2);
-        assert_eq!(truncated.first_failure.as_deref(), Some("it closed the connection after 80 of 81 bytes"));
+        assert_eq!(truncated.first_failure.as_deref(), Some("connection closed after 80 of 81 bytes"));
         let full = run_test(spawn_server(drop), 2, 2, TIMEOUT);
         assert_eq!(full.failure_count(FailureKind::Closed), 2);
-        assert_eq!(full.first_failure.as_deref(), Some("it closed the connection without a byte"));
+        assert_eq!(full.first_failure.as_deref(), Some("connection closed before any data was received"));
         let connections = std::sync::Mutex::new(Vec::new());
         let unresponsive = spawn_server(move |client| connections.lock().expect("no panic").push(client));
         let unresponsive = run_test(unresponsive, 2, 1, Duration::from_millis(50));
         assert_eq!((unresponsive.failure_count(FailureKind::TimedOut), unresponsive.peak_concurrency), (2, 1));
         let reset = spawn_server(|client| {
             // With a zero linger time, closing sends a reset.
-            rustix::net::sockopt::set_socket_linger(&client, Some(Duration::ZERO)).expect("an option");
+            rustix::net::sockopt::set_socket_linger(&client, Some(Duration::ZERO)).expect("SO_LINGER is supported");
         });
         assert_eq!(run_test(reset, 2, 2, TIMEOUT).failure_count(FailureKind::Reset), 2);
     }

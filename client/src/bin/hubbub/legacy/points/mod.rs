@@ -46,9 +46,9 @@ Examples:
   hubbub legacy points --clients 10000 --at-once 10000
   hubbub legacy points --clients 10000 --svg points.svg --no-comparison
 
-With --clients, many clients connect, up to --at-once of them at the same time: first to the server, then \
-for comparison to a blocking server in this process, which serves one client after the other. A client \
-counts as served when it has received the whole response, and as failed after --timeout (30s by default).")]
+With --clients, runs a load test with up to --at-once concurrent clients: first against the server, then \
+for comparison against an in-process blocking server that serves one client at a time. A client counts as \
+served once it has received the whole response, and as failed after --timeout (30s by default).")]
 pub struct PointsArgs {
     #[arg(long, value_name = "ADDR", help = at_help(&POINTS))]
     at: Option<String>,
@@ -75,12 +75,11 @@ pub async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failure> {
     let addr = select_address(args.at.as_deref(), &POINTS, timeout).await?;
     let points = answer::fetch_points(addr, timeout).await.map_err(|error| error.into_failure(addr))?;
     let mut out = Output::new();
-    match globals.json {
-        true => {
-            let bytes: String = points.bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            out.text(&format!("{}\n", json!({ "a": points.a, "b": points.b, "bytes": bytes })))?;
-        }
-        false => out.text(&points.to_string())?,
+    if globals.json {
+        let bytes: String = points.bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        out.text(&format!("{}\n", json!({ "a": points.a, "b": points.b, "bytes": bytes })))?;
+    } else {
+        out.text(&points.to_string())?;
     }
     out.flush()
 }
@@ -109,9 +108,10 @@ async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result
         written.map_err(|error| write_failure(path, error))?;
     }
     let mut out = Output::new();
-    match globals.json {
-        true => out.text(&format!("{}\n", report.json()))?,
-        false => out.text(&report.text(out.style))?,
+    if globals.json {
+        out.text(&format!("{}\n", report.json()))?;
+    } else {
+        out.text(&report.text(out.style))?;
     }
     out.flush()?;
     report.failure().map_or(Ok(()), Err)
@@ -143,14 +143,14 @@ fn check_ports(concurrency: u64, range: Option<&str>) -> Result<(), Failure> {
         return Ok(());
     };
     let ports = (last + 1).saturating_sub(first);
-    match concurrency > ports {
-        false => Ok(()),
-        true => Err(Failure::usage(format!(
-            "{concurrency} connections at once to one address need as many local ports, and this machine has {ports} \
-             ({first} to {last}, net.ipv4.ip_local_port_range): widen that (sysctl, up to 1024 to 65535), or take \
-             fewer at once; --clients may be as many as you like"
-        ))),
+    if concurrency > ports {
+        return Err(Failure::usage(format!(
+            "{concurrency} concurrent connections to one address need as many local ports, but only {ports} are \
+             available ({first} to {last}): widen net.ipv4.ip_local_port_range with sysctl (at most 1024 to \
+             65535), or lower --at-once; --clients can stay as it is"
+        )));
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -162,7 +162,7 @@ mod tests {
     fn concurrency_beyond_port_range_is_rejected() {
         let range = Some("32768\t60999\n");
         assert!(check_ports(28_232, range).is_ok());
-        let failure = check_ports(28_233, range).expect_err("there are too few");
+        let failure = check_ports(28_233, range).expect_err("not enough ports");
         assert_eq!(failure.exit, Exit::Usage);
         for part in ["28232", "32768 to 60999", "net.ipv4.ip_local_port_range"] {
             assert!(failure.message.contains(part), "{}", failure.message);

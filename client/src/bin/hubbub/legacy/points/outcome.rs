@@ -33,7 +33,7 @@ impl Report {
     /// Renders the report as text tables.
     pub fn text(&self, style: Style) -> String {
         let mut text = format!(
-            "{} clients, {} at once, {} for each\n\n",
+            "{} clients, {} at once, {} timeout\n\n",
             format_count(self.clients),
             format_count(self.concurrency),
             humantime::format_duration(self.timeout)
@@ -67,7 +67,7 @@ impl Report {
         }
         text.push_str(&table.render(style));
         let mut table = Table::new(&[
-            ("DELAYS, CONNECT TO CLOSE", Align::Left),
+            ("LATENCY, CONNECT TO CLOSE", Align::Left),
             ("P50", Align::Right),
             ("P90", Align::Right),
             ("P99", Align::Right),
@@ -82,9 +82,10 @@ impl Report {
         text.push_str(&table.render(style));
         if self.servers.len() > 1 {
             text.push_str(&format!(
-                "\nThe blocking server serves one client after the other, and {BACKLOG} may wait. The others are not \
-                 refused:\nTCP tries them again after 1, 3, 7 and 15 s. Where Linux had to answer with SYN cookies, \
-                 it does not\nremember them: such a client believes that it is connected, and waits in vain.\n"
+                                "\nThe blocking server serves one client at a time, with a backlog of {BACKLOG}. Further \
+                                 clients are not refused:\nTCP retransmits their SYN after 1, 3, 7 and 15 s. If Linux falls \
+                                 back to SYN cookies, it keeps no\nstate for the connection, so the client appears \
+                                 connected but times out.\n"
             ));
         }
         text
@@ -133,7 +134,7 @@ impl Report {
         };
         Some(Failure::new(
             exit,
-            format!("{name}: {failed} of {total} clients were not served; the first: {first_error}"),
+            format!("{name}: {failed} of {total} clients were not served; first error: {first_error}"),
         ))
     }
 }
@@ -147,9 +148,11 @@ pub mod tests {
     pub fn example() -> Report {
         let result = |scale: u64, served: u64| {
             let mut latencies = Latencies::new();
-            (1..=served).for_each(|n| latencies.record(Duration::from_micros(n * scale)));
+            for n in 1..=served {
+                latencies.record(Duration::from_micros(n * scale));
+            }
             let failed = [0, 0, 0, 1000 - served, 0, 0];
-            let first_failure = (served < 1000).then(|| "no answer in 30s".to_owned());
+            let first_failure = (served < 1000).then(|| "no response within 30s".to_owned());
             let elapsed = Duration::from_micros(served * scale);
             LoadResult { clients: 1000, latencies, failed, first_failure, peak_concurrency: 500, elapsed }
         };
@@ -169,7 +172,7 @@ pub mod tests {
     fn text_report_lists_both_servers() {
         let text = example().text(Style::PLAIN);
         let lines: Vec<&str> = text.lines().collect();
-        assert_eq!(lines[0], "1,000 clients, 500 at once, 30s for each");
+        assert_eq!(lines[0], "1,000 clients, 500 at once, 30s timeout");
         let row = |line: usize| {
             lines[line].split("  ").map(str::trim).filter(|c| !c.is_empty()).collect::<Vec<_>>()
         };
@@ -179,7 +182,7 @@ pub mod tests {
         );
         assert_eq!(row(4), ["blocking, backlog 128", "995", "0", "0", "0", "5", "0", "0", "500", "0.995"]);
         assert_eq!(row(7)[1..], ["5.0 ms", "9.0 ms", "9.9 ms", "10.0 ms", "10.0 ms"]);
-        assert!(text.contains("128 may wait"), "{text}");
+        assert!(text.contains("backlog of 128"), "{text}");
     }
 
     #[test]

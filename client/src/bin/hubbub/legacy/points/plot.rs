@@ -18,12 +18,12 @@ const MARGIN_BOTTOM: f64 = 50.0;
 const MIN_STEP_WIDTH: f64 = 0.5;
 
 /// The CSS class of each server's line. Colors are from the colorblind-safe Okabe-Ito palette.
-const CLASSES: [&str; 2] = ["door", "blocking"];
+const CLASSES: [&str; 2] = ["server", "blocking"];
 const STYLE: &str = "\
 .back{fill:#ffffff}text{fill:#222222}.grid{stroke:#dddddd}.line{fill:none;stroke-width:2}\
-.door{stroke:#0072b2}.blocking{stroke:#d55e00}\
+.server{stroke:#0072b2}.blocking{stroke:#d55e00}\
 @media (prefers-color-scheme: dark){.back{fill:#14171a}text{fill:#e6e6e6}.grid{stroke:#3a3f44}\
-.door{stroke:#56b4e9}.blocking{stroke:#e69f00}}";
+.server{stroke:#56b4e9}.blocking{stroke:#e69f00}}";
 
 /// The logarithmic time axis.
 struct TimeAxis {
@@ -65,7 +65,7 @@ pub fn draw(report: &Report) -> String {
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{WIDTH}\" height=\"{HEIGHT}\" \
          viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" font-size=\"12\">\n\
          <style>{STYLE}</style>\n<rect class=\"back\" width=\"100%\" height=\"100%\"/>\n\
-         <text x=\"{MARGIN_LEFT}\" y=\"22\" font-weight=\"bold\">{} clients, {} at once: served until then</text>\n",
+         <text x=\"{MARGIN_LEFT}\" y=\"22\" font-weight=\"bold\">{} clients, {} at once: fraction served over time</text>\n",
         format_count(report.clients),
         format_count(report.concurrency)
     );
@@ -109,7 +109,7 @@ fn draw_grid(axis: &TimeAxis, out: &mut String) {
     }
     let _ = writeln!(
         out,
-        "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\">from connecting to the end of the answer</text>",
+        "<text x=\"{}\" y=\"{}\" text-anchor=\"middle\">time from connect to end of response</text>",
         (MARGIN_LEFT + WIDTH - MARGIN_RIGHT) / 2.0,
         HEIGHT - 10.0
     );
@@ -165,7 +165,7 @@ mod tests {
         let ends: Vec<&str> =
             svg.lines().filter(|line| line.contains(&format!("H{}\"", WIDTH - MARGIN_RIGHT))).collect();
         let end_of = |class: &str| ends.iter().find(|line| line.contains(class)).copied().unwrap_or("");
-        assert!(end_of("line door").contains(&format!("V{:.1}H", y(1.0))), "{ends:?}");
+        assert!(end_of("line server").contains(&format!("V{:.1}H", y(1.0))), "{ends:?}");
         assert!(end_of("line blocking").contains(&format!("V{:.1}H", y(0.995))), "{ends:?}");
         assert!(svg.contains("prefers-color-scheme: dark") && svg.len() < 64 << 10);
     }
@@ -173,7 +173,9 @@ mod tests {
     #[test]
     fn plot_handles_zero_served_clients() {
         let mut report = example();
-        report.servers.iter_mut().for_each(|server| server.result.latencies = Latencies::new());
+        for server in &mut report.servers {
+            server.result.latencies = Latencies::new();
+        }
         assert!(draw(&report).contains(": 0 served"));
     }
 

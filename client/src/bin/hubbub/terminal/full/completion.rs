@@ -177,13 +177,15 @@ impl<'a> Word<'a> {
             .map_or(0, |(pos, c)| pos + c.len_utf8());
         let end = after.find(char::is_whitespace).map_or(line.len(), |pos| cursor + pos);
         let is_command = line.starts_with('/') && !line.starts_with("//");
-        let context = match () {
-            () if !is_command => WordContext::Text,
-            () if start == 0 => WordContext::CommandName,
-            () => match next_arg_type(&line[..start], commands) {
+        let context = if !is_command {
+            WordContext::Text
+        } else if start == 0 {
+            WordContext::CommandName
+        } else {
+            match next_arg_type(&line[..start], commands) {
                 ArgType::Text => WordContext::Text,
                 arg_type => WordContext::Argument(arg_type),
-            },
+            }
         };
         Word { start, end, prefix: &before[start..], context }
     }

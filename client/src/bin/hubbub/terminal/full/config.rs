@@ -197,10 +197,10 @@ fn parse_with_locations(text: &str, location: impl Fn(usize, usize) -> String) -
 fn unknown_setting(key: &str) -> String {
     let names = || OPTIONS.iter().map(|(name, _)| *name);
     match closest_match(key, names()) {
-        Some(suggestion) => format!("there is no {}; is {suggestion} meant?", quote(key)),
+        Some(suggestion) => format!("unknown setting {}; did you mean {suggestion}?", quote(key)),
         None => {
             let all = names().collect::<Vec<_>>().join(", ");
-            format!("there is no {}; there are {all}", quote(key))
+            format!("unknown setting {}; expected one of {all}", quote(key))
         }
     }
 }

@@ -296,7 +296,10 @@ impl<'a> FoldWriter<'a> {
             return Some(end);
         }
         if kind != TokenKind::Open {
-            (remaining >= MIN_SCALAR_COLUMNS).then(|| self.write_scalar(kind, token, remaining.min(MAX_SCALAR_COLUMNS)))?;
+            if remaining < MIN_SCALAR_COLUMNS {
+                return None;
+            }
+            self.write_scalar(kind, token, remaining.min(MAX_SCALAR_COLUMNS));
             return Some(lexer.pos);
         }
         let contents_start = lexer.pos;
@@ -307,7 +310,10 @@ impl<'a> FoldWriter<'a> {
             return Some(self.write_container(token, contents_start, self.columns + budget, depth + 1));
         }
         let piece = format!("{token}…{members}{}", if token == "{" { "}" } else { "]" });
-        (width(&piece) <= remaining).then(|| self.write(&piece, Highlight::Punctuation))?;
+        if width(&piece) > remaining {
+            return None;
+        }
+        self.write(&piece, Highlight::Punctuation);
         Some(lexer.pos)
     }
 }

@@ -108,11 +108,11 @@ impl KeyContext {
     /// Returns the section heading for the help.
     pub fn heading(self) -> &'static str {
         match self {
-            KeyContext::Anywhere => "Anywhere",
-            KeyContext::Typing => "While typing",
-            KeyContext::List => "In the switcher, completions and the search in typed lines",
-            KeyContext::Search => "In the search of a conversation",
-            KeyContext::Copy => "In copy mode",
+            KeyContext::Anywhere => "Global",
+            KeyContext::Typing => "Editing",
+            KeyContext::List => "Switcher, completion and history search",
+            KeyContext::Search => "Message search",
+            KeyContext::Copy => "Copy mode",
         }
     }
 
@@ -152,7 +152,7 @@ const fn row(
 }
 
 const fn conversation(number: u8, name: &'static str, keys: &'static [&'static str]) -> Binding {
-    row(KeyContext::Anywhere, KeyAction::Conversation(number), name, keys, "Go to the conversation at this place")
+    row(KeyContext::Anywhere, KeyAction::Conversation(number), name, keys, "Switch to the conversation with this number")
 }
 
 /// All actions, in the order in which the help lists them.
@@ -160,8 +160,8 @@ const fn conversation(number: u8, name: &'static str, keys: &'static [&'static s
 pub const BINDINGS: &[Binding] = {
     use KeyContext::{Anywhere, Copy, List, Search, Typing};
     &[
-        row(Anywhere, KeyAction::Help, "help", &["f1"], "Show this help, or hide it"),
-        row(Anywhere, KeyAction::Switcher, "switcher", &["ctrl-k"], "Choose a conversation by a few letters of its name"),
+        row(Anywhere, KeyAction::Help, "help", &["f1"], "Toggle this help"),
+        row(Anywhere, KeyAction::Switcher, "switcher", &["ctrl-k"], "Find a conversation by name"),
         conversation(1, "conversation-1", &["alt-1"]),
         conversation(2, "conversation-2", &["alt-2"]),
         conversation(3, "conversation-3", &["alt-3"]),
@@ -171,69 +171,69 @@ pub const BINDINGS: &[Binding] = {
         conversation(7, "conversation-7", &["alt-7"]),
         conversation(8, "conversation-8", &["alt-8"]),
         conversation(9, "conversation-9", &["alt-9"]),
-        row(Anywhere, KeyAction::PreviousConversation, "previous-conversation", &["alt-up", "alt-left"], "Go to the conversation above"),
-        row(Anywhere, KeyAction::NextConversation, "next-conversation", &["alt-down", "alt-right"], "Go to the conversation below"),
-        row(Anywhere, KeyAction::NextUnread, "next-unread", &["alt-a"], "Go to the next conversation with something unread, mentions first"),
-        row(Anywhere, KeyAction::PageUp, "page-up", &["page-up"], "Show older messages, a page"),
-        row(Anywhere, KeyAction::PageDown, "page-down", &["page-down"], "Show newer messages, a page"),
-        row(Anywhere, KeyAction::ScrollUp, "scroll-up", &["shift-up", "ctrl-up"], "Show older messages, a line"),
-        row(Anywhere, KeyAction::ScrollDown, "scroll-down", &["shift-down", "ctrl-down"], "Show newer messages, a line"),
-        row(Anywhere, KeyAction::Oldest, "oldest", &["ctrl-home"], "Go to the oldest message that is kept"),
-        row(Anywhere, KeyAction::Newest, "newest", &["ctrl-end"], "Go to the newest message"),
-        row(Anywhere, KeyAction::People, "people", &["alt-p"], "Show who is in the channel, or hide it"),
-        row(Anywhere, KeyAction::Conversations, "conversations", &["alt-b"], "Show the list of conversations, or hide it"),
-        row(Anywhere, KeyAction::Search, "search", &["ctrl-f"], "Search in the conversation"),
-        row(Anywhere, KeyAction::CopyMode, "copy-mode", &["alt-c"], "Start copy mode, or end it"),
-        row(Anywhere, KeyAction::Expand, "expand", &["alt-e"], "Unfold JSON and long messages, or fold them"),
-        row(Anywhere, KeyAction::Mute, "mute", &["alt-m"], "Mute the conversation, or unmute it"),
+        row(Anywhere, KeyAction::PreviousConversation, "previous-conversation", &["alt-up", "alt-left"], "Switch to the previous conversation"),
+        row(Anywhere, KeyAction::NextConversation, "next-conversation", &["alt-down", "alt-right"], "Switch to the next conversation"),
+        row(Anywhere, KeyAction::NextUnread, "next-unread", &["alt-a"], "Switch to the next unread conversation, mentions first"),
+        row(Anywhere, KeyAction::PageUp, "page-up", &["page-up"], "Scroll up one page"),
+        row(Anywhere, KeyAction::PageDown, "page-down", &["page-down"], "Scroll down one page"),
+        row(Anywhere, KeyAction::ScrollUp, "scroll-up", &["shift-up", "ctrl-up"], "Scroll up one line"),
+        row(Anywhere, KeyAction::ScrollDown, "scroll-down", &["shift-down", "ctrl-down"], "Scroll down one line"),
+        row(Anywhere, KeyAction::Oldest, "oldest", &["ctrl-home"], "Jump to the oldest message"),
+        row(Anywhere, KeyAction::Newest, "newest", &["ctrl-end"], "Jump to the newest message"),
+        row(Anywhere, KeyAction::People, "people", &["alt-p"], "Toggle the member list"),
+        row(Anywhere, KeyAction::Conversations, "conversations", &["alt-b"], "Toggle the conversation list"),
+        row(Anywhere, KeyAction::Search, "search", &["ctrl-f"], "Search the conversation"),
+        row(Anywhere, KeyAction::CopyMode, "copy-mode", &["alt-c"], "Toggle copy mode"),
+        row(Anywhere, KeyAction::Expand, "expand", &["alt-e"], "Expand or collapse JSON and long messages"),
+        row(Anywhere, KeyAction::Mute, "mute", &["alt-m"], "Mute or unmute the conversation"),
         row(Anywhere, KeyAction::Redraw, "redraw", &["ctrl-l"], "Redraw the screen"),
-        row(Anywhere, KeyAction::Suspend, "suspend", &["ctrl-z"], "Go back to the shell for a while; fg returns"),
-        row(Anywhere, KeyAction::Interrupt, "interrupt", &["ctrl-c"], "Quit; press it twice"),
+        row(Anywhere, KeyAction::Suspend, "suspend", &["ctrl-z"], "Suspend to the shell (resume with fg)"),
+        row(Anywhere, KeyAction::Interrupt, "interrupt", &["ctrl-c"], "Quit (press twice)"),
 
-        row(Typing, KeyAction::Send, "send", &["enter"], "Send what was typed"),
-        row(Typing, KeyAction::NewLine, "new-line", &["alt-enter", "shift-enter", "ctrl-j"], "Start another line of the same message"),
+        row(Typing, KeyAction::Send, "send", &["enter"], "Send the message or command"),
+        row(Typing, KeyAction::NewLine, "new-line", &["alt-enter", "shift-enter", "ctrl-j"], "Insert a line break"),
         row(Typing, KeyAction::Complete, "complete", &["tab"], "Complete a command, channel, name or service"),
-        row(Typing, KeyAction::CompleteBack, "complete-back", &["shift-tab"], "The same, from the end of the list"),
-        row(Typing, KeyAction::Up, "up", &["up"], "Go a line up; on the first line, to what was typed earlier"),
-        row(Typing, KeyAction::Down, "down", &["down"], "Go a line down; on the last line, to what was typed later"),
-        row(Typing, KeyAction::HistoryEarlier, "history-earlier", &["ctrl-p"], "Show the line typed before"),
-        row(Typing, KeyAction::HistoryLater, "history-later", &["ctrl-n"], "Show the line typed after"),
-        row(Typing, KeyAction::HistorySearch, "history-search", &["ctrl-r"], "Search the lines typed before"),
-        row(Typing, KeyAction::Left, "left", &["left"], "Go a character to the left"),
-        row(Typing, KeyAction::Right, "right", &["right"], "Go a character to the right"),
-        row(Typing, KeyAction::WordLeft, "word-left", &["ctrl-left"], "Go a word to the left"),
-        row(Typing, KeyAction::WordRight, "word-right", &["ctrl-right"], "Go a word to the right"),
-        row(Typing, KeyAction::LineStart, "line-start", &["home", "ctrl-a"], "Go to the start of the line"),
-        row(Typing, KeyAction::LineEnd, "line-end", &["end", "ctrl-e"], "Go to the end of the line; first to the newest message, if older ones are shown"),
+        row(Typing, KeyAction::CompleteBack, "complete-back", &["shift-tab"], "Complete, cycling backward"),
+        row(Typing, KeyAction::Up, "up", &["up"], "Move up a line, or recall the previous history entry"),
+        row(Typing, KeyAction::Down, "down", &["down"], "Move down a line, or recall the next history entry"),
+        row(Typing, KeyAction::HistoryEarlier, "history-earlier", &["ctrl-p"], "Recall the previous history entry"),
+        row(Typing, KeyAction::HistoryLater, "history-later", &["ctrl-n"], "Recall the next history entry"),
+        row(Typing, KeyAction::HistorySearch, "history-search", &["ctrl-r"], "Search the input history"),
+        row(Typing, KeyAction::Left, "left", &["left"], "Move left one character"),
+        row(Typing, KeyAction::Right, "right", &["right"], "Move right one character"),
+        row(Typing, KeyAction::WordLeft, "word-left", &["ctrl-left"], "Move left one word"),
+        row(Typing, KeyAction::WordRight, "word-right", &["ctrl-right"], "Move right one word"),
+        row(Typing, KeyAction::LineStart, "line-start", &["home", "ctrl-a"], "Move to the start of the line"),
+        row(Typing, KeyAction::LineEnd, "line-end", &["end", "ctrl-e"], "Move to the end of the line; when scrolled up, End jumps to the newest message"),
         row(Typing, KeyAction::DeleteBack, "delete-back", &["backspace", "ctrl-h"], "Delete the character before the cursor"),
-        row(Typing, KeyAction::DeleteForward, "delete-forward", &["delete", "ctrl-d"], "Delete the character under the cursor; Ctrl-D on an empty line asks to quit"),
+        row(Typing, KeyAction::DeleteForward, "delete-forward", &["delete", "ctrl-d"], "Delete the character under the cursor; on an empty line, Ctrl-D twice quits"),
         row(Typing, KeyAction::DeleteWord, "delete-word", &["ctrl-w", "alt-backspace"], "Delete the word before the cursor"),
-        row(Typing, KeyAction::DeleteToStart, "delete-to-start", &["ctrl-u"], "Delete all before the cursor in the line"),
-        row(Typing, KeyAction::DeleteToEnd, "delete-to-end", &["alt-k"], "Delete all after the cursor in the line"),
+        row(Typing, KeyAction::DeleteToStart, "delete-to-start", &["ctrl-u"], "Delete to the start of the line"),
+        row(Typing, KeyAction::DeleteToEnd, "delete-to-end", &["alt-k"], "Delete to the end of the line"),
         row(Typing, KeyAction::Undo, "undo", &["ctrl-_", "alt-z"], "Undo the last change"),
-        row(Typing, KeyAction::Cancel, "cancel", &["esc"], "Close what is open"),
+        row(Typing, KeyAction::Cancel, "cancel", &["esc"], "Dismiss the status message"),
 
-        row(List, KeyAction::ListUp, "list-up", &["up", "ctrl-p", "shift-tab"], "Go up"),
-        row(List, KeyAction::ListDown, "list-down", &["down", "ctrl-n", "ctrl-r"], "Go down"),
-        row(List, KeyAction::ListAccept, "list-take", &["enter", "tab"], "Take what is selected"),
-        row(List, KeyAction::ListErase, "list-erase", &["backspace", "ctrl-h"], "Delete the last character typed"),
-        row(List, KeyAction::ListEraseAll, "list-erase-all", &["ctrl-u", "ctrl-w"], "Delete all that was typed"),
+        row(List, KeyAction::ListUp, "list-up", &["up", "ctrl-p", "shift-tab"], "Select the previous item"),
+        row(List, KeyAction::ListDown, "list-down", &["down", "ctrl-n", "ctrl-r"], "Select the next item"),
+        row(List, KeyAction::ListAccept, "list-take", &["enter", "tab"], "Accept the selected item"),
+        row(List, KeyAction::ListErase, "list-erase", &["backspace", "ctrl-h"], "Delete the last character"),
+        row(List, KeyAction::ListEraseAll, "list-erase-all", &["ctrl-u", "ctrl-w"], "Clear the input"),
         row(List, KeyAction::ListClose, "list-close", &["esc"], "Close the list"),
 
-        row(Search, KeyAction::SearchOlder, "search-older", &["enter", "up", "ctrl-p"], "Go to the match before"),
-        row(Search, KeyAction::SearchNewer, "search-newer", &["down", "shift-enter", "ctrl-n"], "Go to the match after"),
-        row(Search, KeyAction::SearchErase, "search-erase", &["backspace", "ctrl-h"], "Delete the last character typed"),
-        row(Search, KeyAction::SearchEraseAll, "search-erase-all", &["ctrl-u", "ctrl-w"], "Delete all that was typed"),
-        row(Search, KeyAction::SearchClose, "search-close", &["esc"], "End the search"),
+        row(Search, KeyAction::SearchOlder, "search-older", &["enter", "up", "ctrl-p"], "Find the next older match"),
+        row(Search, KeyAction::SearchNewer, "search-newer", &["down", "shift-enter", "ctrl-n"], "Find the next newer match"),
+        row(Search, KeyAction::SearchErase, "search-erase", &["backspace", "ctrl-h"], "Delete the last character"),
+        row(Search, KeyAction::SearchEraseAll, "search-erase-all", &["ctrl-u", "ctrl-w"], "Clear the input"),
+        row(Search, KeyAction::SearchClose, "search-close", &["esc"], "Close the search"),
 
-        row(Copy, KeyAction::CopyUp, "copy-up", &["up", "k"], "Go to the message above"),
-        row(Copy, KeyAction::CopyDown, "copy-down", &["down", "j"], "Go to the message below"),
-        row(Copy, KeyAction::CopyTop, "copy-top", &["g", "home"], "Go to the oldest message"),
-        row(Copy, KeyAction::CopyBottom, "copy-bottom", &["shift-g", "end"], "Go to the newest message"),
-        row(Copy, KeyAction::CopyMark, "copy-mark", &["space"], "Mark the message, or unmark it"),
-        row(Copy, KeyAction::CopySelection, "copy-take", &["enter", "y"], "Copy what is marked, or the message, and end copy mode"),
-        row(Copy, KeyAction::CopyExpand, "copy-expand", &["e"], "Unfold the message, or fold it"),
-        row(Copy, KeyAction::CopyClose, "copy-close", &["esc", "q"], "End copy mode"),
+        row(Copy, KeyAction::CopyUp, "copy-up", &["up", "k"], "Move to the previous message"),
+        row(Copy, KeyAction::CopyDown, "copy-down", &["down", "j"], "Move to the next message"),
+        row(Copy, KeyAction::CopyTop, "copy-top", &["g", "home"], "Jump to the oldest message"),
+        row(Copy, KeyAction::CopyBottom, "copy-bottom", &["shift-g", "end"], "Jump to the newest message"),
+        row(Copy, KeyAction::CopyMark, "copy-mark", &["space"], "Start or cancel a range selection"),
+        row(Copy, KeyAction::CopySelection, "copy-take", &["enter", "y"], "Copy the selection and exit copy mode"),
+        row(Copy, KeyAction::CopyExpand, "copy-expand", &["e"], "Expand or collapse the message"),
+        row(Copy, KeyAction::CopyClose, "copy-close", &["esc", "q"], "Exit copy mode"),
     ]
 };
 
@@ -243,7 +243,7 @@ pub fn markdown() -> String {
     let keymap = Keymap::default();
     let mut out = String::new();
     for context in KeyContext::ALL {
-        out.push_str(&format!("### {}\n\n| Keys | Does | Name |\n|---|---|---|\n", context.heading()));
+        out.push_str(&format!("### {}\n\n| Keys | Description | Action |\n|---|---|---|\n", context.heading()));
         for line in keymap.help(context) {
             let keys: Vec<String> = line.keys.iter().map(|key| format!("`{key}`")).collect();
             out.push_str(&format!("| {} | {} | `{}` |\n", keys.join(", "), line.about, line.name));

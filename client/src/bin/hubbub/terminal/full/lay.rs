@@ -210,9 +210,9 @@ fn push_rows(head: &Head, body: &Body, style: Style, entry: &Entry, options: &La
     let hidden = ranges.len() - visible;
     if hidden > 0 || body.truncated_bytes > 0 {
         let hint = match (hidden, body.truncated_bytes, entry.expanded) {
-            (_, 0, false) => format!("… {hidden} more rows, {} shows them", options.expand_key),
-            (_, truncated_bytes, false) => format!("… much more, {truncated_bytes} bytes at least, {} shows it", options.expand_key),
-            (_, truncated_bytes, true) => format!("… {hidden} more rows and {truncated_bytes} bytes; copy mode takes all"),
+            (_, 0, false) => format!("… {hidden} more rows ({} to expand)", options.expand_key),
+            (_, truncated_bytes, false) => format!("… at least {truncated_bytes} more bytes ({} to expand)", options.expand_key),
+            (_, truncated_bytes, true) => format!("… {hidden} more rows and {truncated_bytes} bytes (use copy mode for the full text)"),
         };
         let mut segments = rest;
         let available = available(&segments);

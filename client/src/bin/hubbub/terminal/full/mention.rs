@@ -11,12 +11,11 @@ pub fn mentions_any(raw: &str, words: &[String]) -> bool {
     let end = (0..=MAX_SEARCH_BYTES.min(raw.len())).rev().find(|&pos| raw.is_char_boundary(pos)).unwrap_or(0);
     // Truncate long payloads, dropping a trailing backslash that would escape the closing quote.
     let truncated;
-    let raw = match end < raw.len() {
-        true => {
-            truncated = format!("{}\"", raw[..end].trim_end_matches('\\'));
-            &truncated
-        }
-        false => raw,
+    let raw = if end < raw.len() {
+        truncated = format!("{}\"", raw[..end].trim_end_matches('\\'));
+        &truncated
+    } else {
+        raw
     };
     if !raw.starts_with('"') || !words.iter().any(|word| find_ignore_case(raw, word, 0).is_some()) {
         return false;
@@ -82,7 +81,7 @@ mod tests {
             if let Some(pos) = find_ignore_case(&text, &needle, from) {
                 prop_assert!(pos >= from && text[pos..].to_ascii_lowercase().starts_with(&needle.to_ascii_lowercase()));
             }
-            let raw = serde_json::to_string(&text).expect("a string");
+            let raw = serde_json::to_string(&text).expect("strings always serialize");
             mentions_any(&raw, &[needle]);
         }
     }

@@ -242,7 +242,7 @@ mod tests {
         let mut picker = Picker::new(items.map(str::to_owned).to_vec());
         assert_eq!((picker.selected_item(), picker.len()), (Some("ops"), 4));
         picker.up();
-        assert_eq!(picker.selected_item(), Some("lobby"), "above the first is the last");
+        assert_eq!(picker.selected_item(), Some("lobby"), "the selection wraps around");
         picker.down();
         picker.down();
         assert_eq!(picker.selected_item(), Some("build.ops"));
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!((picker.query(), picker.selected_item(), picker.selected()), ("bo", Some("bob"), Some(2)));
         picker.down();
         picker.set_items(vec!["new".into(), "build.ops".into(), "bob".into()]);
-        assert_eq!(picker.selected_item(), Some("build.ops"), "stays selected");
+        assert_eq!(picker.selected_item(), Some("build.ops"), "the selection survives an update");
         picker.insert("zzz");
         assert!(picker.is_empty() && picker.selected_item().is_none() && picker.rows(5).next().is_none());
         picker.up();
@@ -270,9 +270,13 @@ mod tests {
         let mut picker = Picker::new((0..10).map(|n| n.to_string()).collect());
         let visible = |picker: &Picker| picker.rows(4).map(|(index, ..)| index).collect::<Vec<_>>();
         assert_eq!(visible(&picker), [0, 1, 2, 3]);
-        (0..5).for_each(|_| picker.down());
+        for _ in 0..5 {
+            picker.down();
+        }
         assert_eq!(visible(&picker), [3, 4, 5, 6]);
-        (0..4).for_each(|_| picker.down());
+        for _ in 0..4 {
+            picker.down();
+        }
         assert_eq!(visible(&picker), [6, 7, 8, 9]);
         assert_eq!(picker.rows(0).count(), 0);
         assert_eq!(picker.rows(99).filter(|(_, _, selected)| *selected).count(), 1);

@@ -89,11 +89,12 @@ impl StateStore {
             return Ok(());
         }
         let Some(dir) = &self.dir else {
-            return self.report_once("there is no folder for it: neither XDG_STATE_HOME nor HOME is set".into());
+            return self.report_once("neither XDG_STATE_HOME nor HOME is set".into());
         };
         match update_file(dir, ServerEntry::new(&self.server, state)) {
             Ok(()) => {
-                (self.saved, self.failure_reported) = (state.clone(), false);
+                self.saved = state.clone();
+                self.failure_reported = false;
                 Ok(())
             }
             Err(e) => {
@@ -107,7 +108,7 @@ impl StateStore {
         if std::mem::replace(&mut self.failure_reported, true) {
             return Ok(());
         }
-        Err(format!("this session's conversations cannot be kept for the next one: {reason}"))
+        Err(format!("cannot save the session state: {reason}"))
     }
 }
 
@@ -213,7 +214,7 @@ impl StateFile {
             lines.push(line);
         }
         if lines.is_empty() && !self.servers.is_empty() {
-            return Err(io::Error::other("it is too much"));
+            return Err(io::Error::other("state exceeds the size limit"));
         }
         lines.reverse();
         Ok([START, &lines.join(&b",\n"[..]), END].concat())
@@ -319,7 +320,9 @@ mod tests {
                 }
             })
         });
-        terminals.into_iter().for_each(|terminal| terminal.join().unwrap());
+        for terminal in terminals {
+            terminal.join().unwrap();
+        }
         for server in ["alpha", "beta", "gamma", "delta"] {
             assert_eq!(open(dir.path(), server).1.channels[0].as_str(), format!("{server}-19"));
         }
@@ -361,7 +364,7 @@ mod tests {
         }
         file.upsert(ServerEntry { server: "5".into(), ..ServerEntry::default() });
         assert_eq!((file.servers.len(), file.servers[0].server.as_str()), (MAX_SERVERS, "6"));
-        assert_eq!(file.servers.last().unwrap().server, "5", "the one that was used last");
+        assert_eq!(file.servers.last().unwrap().server, "5", "the most recently used entry is last");
 
         let mut many = sample_state(&[], &[]);
         many.channels = (0..MAX_LIST_LEN + 9).map(|n| Pattern::parse(&format!("c{n}")).unwrap()).collect();
@@ -389,7 +392,7 @@ mod tests {
         assert_eq!(saved_times(vec!["1"; 3]), [-2, -1, 0]);
         assert_eq!(saved_times(vec!["1"; 2 * MAX_MESSAGES]).len(), MAX_MESSAGES);
         let large = "x".repeat(MAX_MESSAGES_BYTES / 2);
-        assert_eq!(saved_times(vec!["1", &large, &large, "1"]), [-3, -1, 0], "one that is too long is left out");
+        assert_eq!(saved_times(vec!["1", &large, &large, "1"]), [-3, -1, 0], "an oversized message is skipped");
     }
 
     #[test]
@@ -401,13 +404,13 @@ mod tests {
         assert_eq!(loaded, SavedState::default());
         let reason = store.save(&sample_state(&["a"], &[])).unwrap_err();
         assert!(
-            reason.starts_with("this session's conversations cannot be kept") && reason.contains("file"),
+            reason.starts_with("cannot save the session state") && reason.contains("file"),
             "{reason}"
         );
         assert_eq!(store.save(&sample_state(&["b"], &[])), Ok(()));
         std::fs::remove_file(&file).unwrap();
         assert_eq!(store.save(&sample_state(&["b"], &[])), Ok(()));
-        assert_eq!(open(&file, "alpha").1, sample_state(&["b"], &[]), "kept as soon as it can be");
+        assert_eq!(open(&file, "alpha").1, sample_state(&["b"], &[]), "saving resumes after the failure");
 
         let (mut store, _) = StateStore::open_in(None, "alpha");
         assert!(store.save(&sample_state(&["a"], &[])).unwrap_err().contains("XDG_STATE_HOME"));
@@ -427,7 +430,9 @@ mod tests {
         fn arbitrary_file_does_not_panic(text in "\\PC{0,60}|\\{\"servers\":\\[\\{\"server\":\"a\",\"muted\":\\[\"\\PC{0,9}\"\\]\\}\\]\\}") {
             if let Some(file) = StateFile::parse(text.as_bytes()) {
                 prop_assert_eq!(StateFile::parse(&file.to_bytes().unwrap()), Some(file.clone()));
-                file.servers.into_iter().for_each(|entry| drop(entry.into_state()));
+                for entry in file.servers {
+                    entry.into_state();
+                }
             }
         }
     }

@@ -114,7 +114,7 @@ pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>)
     drop(screen);
     // Print unsent lines after the terminal is restored, so that they remain visible.
     for line in exclusive_line.iter().filter(|line| !contains_secret(line)) {
-        print_notice(&format!("perhaps not sent: {line}"));
+        print_notice(&format!("possibly not sent: {line}"));
     }
     for (line, ..) in queued_lines.iter().filter(|(line, ..)| !contains_secret(line)) {
         print_notice(&format!("not sent: {line}"));
@@ -130,7 +130,7 @@ pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>)
 }
 
 fn terminal_error(error: io::Error) -> Failure {
-    Failure::usage(format!("the terminal cannot be used: {error}; --plain needs less of it"))
+    Failure::usage(format!("terminal error: {error}; try --plain"))
 }
 
 /// Returns a channel that receives termination signals.
@@ -138,7 +138,7 @@ fn terminal_error(error: io::Error) -> Failure {
 /// If the terminal stops accepting output, the event loop blocks in the middle of a frame. The
 /// signal thread therefore exits the process itself after [`SHUTDOWN_GRACE`].
 fn watch_signals() -> Result<Receiver<()>, Failure> {
-    let failed = |e: io::Error| Failure::usage(format!("cannot listen to signals: {e}"));
+    let failed = |e: io::Error| Failure::usage(format!("cannot install signal handlers: {e}"));
     let mut signals = Signals::new([Signal::Term, Signal::Hup, Signal::Int]).map_err(failed)?;
     let (sender, receiver) = async_channel::bounded(1);
     let watch = move || {
@@ -401,15 +401,12 @@ impl EventLoop {
         };
         // `/query` switches conversations immediately, whereas `/join` waits for the hub's
         // confirmation.
-        if let (Some(Target::User(_)), true) =
-            (self.session.target(), self.session.target() != target.as_ref())
-        {
-            if let Some(user) = self.session.target().cloned() {
-                self.app.activate_target(&user);
-                // The result is shown there.
-                source = self.app.active().kind.clone();
-            }
+        let new_target = self.session.target().filter(|new| Some(*new) != target.as_ref()).cloned();
+        if let Some(user @ Target::User(_)) = new_target {
+            self.app.activate_target(&user);
+            source = self.app.active().kind.clone();
         }
+
         self.exclusive |= exclusive;
         if exclusive {
             self.exclusive_line = Some(line.clone());

@@ -99,9 +99,10 @@ impl Screen {
     /// Enables mouse capture if configured, or disables it so that the terminal's own selection
     /// works.
     pub fn set_mouse_capture(&mut self, on: bool) -> io::Result<()> {
-        match on && self.options.mouse {
-            true => execute!(self.terminal.backend_mut(), EnableMouseCapture),
-            false => execute!(self.terminal.backend_mut(), DisableMouseCapture),
+        if on && self.options.mouse {
+            execute!(self.terminal.backend_mut(), EnableMouseCapture)
+        } else {
+            execute!(self.terminal.backend_mut(), DisableMouseCapture)
         }
     }
 
@@ -190,13 +191,15 @@ mod tests {
     use std::io::Read;
 
     /// The environment variable that makes [`panicking_child`] panic.
-    const CHILD_ENV: &str = "HUBBUB_TEST_BREAKS_DOWN";
+    const CHILD_ENV: &str = "HUBBUB_TEST_PANIC_IN_TERMINAL";
 
     #[test]
     fn panic_restores_terminal() {
         let pair = native_pty_system().openpty(PtySize::default()).unwrap();
         let mut command = CommandBuilder::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "terminal::full::screen::tests::breaks_down", "--nocapture"]);
+        // Test names omit the crate name.
+        let (_, module) = module_path!().split_once("::").unwrap();
+        command.args(["--exact", format!("{module}::panicking_child").as_str(), "--nocapture"]);
         command.env(CHILD_ENV, "1");
         let mut child = pair.slave.spawn_command(command).unwrap();
         drop(pair.slave);
@@ -210,8 +213,8 @@ mod tests {
         let written = String::from_utf8_lossy(&written);
         let offset_of = |part: &str| written.find(part).unwrap_or_else(|| panic!("no {part:?} in {written:?}"));
         let (entered, restored) = (offset_of("\x1b[?1049h"), offset_of("\x1b[?1049l"));
-        let reported = offset_of("a defect, on purpose");
-        assert!(entered < restored && restored < reported, "it is told where it can be read: {written:?}");
+        let reported = offset_of("intentional panic");
+        assert!(entered < restored && restored < reported, "the panic message must follow the restore: {written:?}");
         for part in ["\x1b[?2004l", "\x1b[?1004l", "\x1b[?1000l", "\x1b[?25h", "\x1b[23;0t"] {
             offset_of(part);
         }
@@ -224,7 +227,7 @@ mod tests {
     fn panicking_child() {
         if std::env::var_os(CHILD_ENV).is_some() {
             let _screen = Screen::open(ScreenOptions { mouse: true, title: true }).unwrap();
-            panic!("a defect, on purpose");
+            panic!("intentional panic");
         }
     }
 }

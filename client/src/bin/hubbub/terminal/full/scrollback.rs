@@ -182,7 +182,7 @@ mod tests {
         let large = |n: usize| EntryKind::Notice("x".repeat(n).into());
         scrollback.push(0, large(MAX_BYTES / 2));
         scrollback.push(0, large(MAX_BYTES / 2));
-        assert_eq!(scrollback.len(), 1, "one always stays");
+        assert_eq!(scrollback.len(), 1, "the newest entry is retained");
         scrollback.push(0, large(MAX_BYTES * 2));
         assert_eq!((scrollback.len(), scrollback.bytes > MAX_BYTES), (1, true));
         scrollback.push(0, entry_kind("a", 6));
@@ -209,10 +209,10 @@ mod tests {
         let mut scrollback = Scrollback::new(100);
         scrollback.push_live(10, message("a", 50));
         scrollback.merge_history((1..=51).map(|seq| (seq as i64, entry_kind("a", seq))).collect());
-        assert!(!scrollback.push_live(20, message("a", 51)), "it is here already");
+        assert!(!scrollback.push_live(20, message("a", 51)), "duplicate of a fetched message");
         assert!(scrollback.push_live(30, message("a", 52)));
         scrollback.clear();
-        assert!(scrollback.push_live(40, message("a", 40)), "it was here once");
+        assert!(scrollback.push_live(40, message("a", 40)), "no longer a duplicate after clear");
     }
 
     #[test]

@@ -348,7 +348,7 @@ mod tests {
     /// Returns the RGB value of a color in the 6×6×6 cube, which is the same in all terminals.
     fn rgb(index: u8) -> [u8; 3] {
         const LEVELS: [u8; 6] = [0, 95, 135, 175, 215, 255];
-        assert!((16..232).contains(&index), "{index} is not of the cube");
+        assert!((16..232).contains(&index), "{index} is outside the color cube");
         let offset = usize::from(index - 16);
         [LEVELS[offset / 36], LEVELS[offset / 6 % 6], LEVELS[offset % 6]]
     }
@@ -398,7 +398,7 @@ mod tests {
             assert_eq!(distinct.iter().collect::<HashSet<_>>().len(), distinct.len());
         }
         let empty = theme_with(ThemeChoice::Dark, &[("NO_COLOR", ""), ("TERM", "xterm")]);
-        assert!(empty.error.fg.is_some(), "an empty NO_COLOR does not count");
+        assert!(empty.error.fg.is_some(), "an empty NO_COLOR is ignored");
     }
 
     #[test]

@@ -28,7 +28,7 @@ pub fn count_rows(text: &str, first: usize, rest: usize) -> usize {
 
 /// Lazy version of [`wrap`].
 pub fn rows(text: &str, first: usize, rest: usize) -> Rows<'_> {
-    Rows { text: text, next_start: Some(0), width: first.max(1), rest: rest.max(1) }
+    Rows { text, next_start: Some(0), width: first.max(1), rest: rest.max(1) }
 }
 
 /// The iterator returned by [`rows`].

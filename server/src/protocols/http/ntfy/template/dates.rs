@@ -31,7 +31,7 @@ pub const FUNCTIONS: &[(&str, Func)] = &[
     ("date_modify", |args| modify(args)?.map_or_else(|| Ok(args[1].clone()), time_to_value)),
     ("mustDateModify", must_modify),
     ("toDate", |args| to_date(args)?.map_or_else(|| Ok(ZERO_TIME.into()), time_to_value)),
-    ("mustToDate", |args| time_to_value(to_date(args)?.ok_or_else(|| error("the text does not fit the layout"))?)),
+    ("mustToDate", |args| time_to_value(to_date(args)?.ok_or_else(|| error("the date does not match the layout"))?)),
     ("ago", |args| exact_args(args).and_then(|[time]| Ok(ago(time_or_now(time)?).into()))),
     ("duration", |args| {
         exact_args(args).map(|[seconds]| format_seconds(text(seconds).parse().unwrap_or(0)).into())
@@ -126,7 +126,8 @@ fn format(layout: &str, time: Time) -> Result {
     }
     charge(MAX_GROWTH * layout.len())?;
 
-    let (mut out, is_utc) = (String::new(), time.offset().local_minus_utc() == 0);
+    let mut out = String::new();
+    let is_utc = time.offset().local_minus_utc() == 0;
     for element in elements(layout) {
         check_deadline()?;
         match element {
@@ -214,7 +215,7 @@ fn out_of_range() -> gtmpl_ng::FuncError {
 /// Parses a time produced by `now` or `toDate`.
 fn require_time(value: &Value) -> Result<Time> {
     parse(DEFAULT_LAYOUT, &text(value))
-        .ok_or_else(|| error("a time is expected, such as the result of now or toDate"))
+        .ok_or_else(|| error("expected a time, such as the result of now or toDate"))
 }
 
 /// Converts a time or Unix seconds. As in Sprig, any other value yields the current time.
@@ -231,7 +232,7 @@ fn format_in(layout: &str, time: &Value, zone: &str) -> Result {
     match zone {
         "Local" => format(layout, time.with_timezone(&Local).fixed_offset()),
         "UTC" | "" => format(layout, time.with_timezone(&Utc).fixed_offset()),
-        _ => Err(error("the time zones are UTC and Local, which the server's TZ sets")),
+        _ => Err(error("unsupported time zone: expected UTC or Local (the server's TZ)")),
     }
 }
 
@@ -260,7 +261,7 @@ fn modify(args: &[Value]) -> Result<Option<Time>> {
 }
 
 fn must_modify(args: &[Value]) -> Result {
-    time_to_value(modify(args)?.ok_or_else(|| error("a duration such as -1.5h is expected"))?)
+    time_to_value(modify(args)?.ok_or_else(|| error("expected a duration such as -1.5h"))?)
 }
 
 fn ago(time: Time) -> String {
@@ -269,7 +270,8 @@ fn ago(time: Time) -> String {
 
 /// Formats a duration as Go does, such as `1h0m5s`.
 fn format_seconds(seconds: i64) -> String {
-    let (sign, total) = (if seconds < 0 { "-" } else { "" }, seconds.unsigned_abs());
+    let sign = if seconds < 0 { "-" } else { "" };
+    let total = seconds.unsigned_abs();
     match (total / 3600, total / 60 % 60, total % 60) {
         (0, 0, seconds) => format!("{sign}{seconds}s"),
         (0, minutes, seconds) => format!("{sign}{minutes}m{seconds}s"),

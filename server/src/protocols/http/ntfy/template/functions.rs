@@ -149,9 +149,9 @@ pub fn call_with_strings<const N: usize, T: Into<Value>>(args: &[Value], functio
 }
 
 fn fold_integers(args: &[Value], operation: fn(i64, i64) -> Option<i64>) -> Result {
-    let (first, rest) = args.split_first().ok_or_else(|| error("a number is missing"))?;
+    let (first, rest) = args.split_first().ok_or_else(|| error("expected at least one number"))?;
     let result = rest.iter().map(integer).try_fold(integer(first), operation);
-    result.map(Into::into).ok_or_else(|| error("overflow, or division by zero"))
+    result.map(Into::into).ok_or_else(|| error("integer overflow or division by zero"))
 }
 
 pub fn text(value: &Value) -> String {
@@ -182,7 +182,7 @@ fn items(value: &Value) -> Result<&[Value]> {
     match value {
         Value::Array(items) => Ok(items),
         Value::Nil | Value::NoValue => Ok(&[]),
-        _ => Err(error("a list is expected")),
+        _ => Err(error("expected a list")),
     }
 }
 
@@ -191,7 +191,8 @@ fn items(value: &Value) -> Result<&[Value]> {
 fn printf(args: &[Value]) -> Result {
     let Some(Value::String(format)) = args.first() else { return funcs::printf(args) };
     let mut args = args.to_vec();
-    let (mut rest, mut operands) = (format.as_str(), args.iter_mut().skip(1));
+    let mut rest = format.as_str();
+    let mut operands = args.iter_mut().skip(1);
     while let Some((_, after)) = rest.split_once('%') {
         let mut tail = after.trim_start_matches(|c: char| "#+- .".contains(c) || c.is_ascii_digit()).chars();
         let flags = &after[..after.len() - tail.as_str().len()];
@@ -202,7 +203,7 @@ fn printf(args: &[Value]) -> Result {
         if matches!(verb, Some('*' | '['))
             || numbers.any(|digits| !digits.parse().is_ok_and(|n: usize| n <= MAX_WIDTH))
         {
-            return Err(error("printf takes widths up to 999, and neither * nor [n]"));
+            return Err(error("printf supports widths up to 999, and does not support * or [n]"));
         }
         charge(2 * MAX_WIDTH)?;
         let Some(operand) = (verb != Some('%')).then(|| operands.next()).flatten() else { continue };
@@ -291,7 +292,8 @@ fn pretty_json(args: &[Value]) -> Result {
         }
     }
 
-    let ([value], mut out) = (exact_args(args)?, ChargingWriter(Vec::new()));
+    let [value] = exact_args(args)?;
+    let mut out = ChargingWriter(Vec::new());
     serde_json::to_writer_pretty(&mut out, &to_json(value)).map_err(|cause| error(&cause.to_string()))?;
     Ok(String::from_utf8_lossy(&out.0).into_owned().into())
 }
@@ -323,7 +325,7 @@ fn dictionary(args: &[Value]) -> Result {
 fn entries(value: &Value) -> Result<&HashMap<String, Value>> {
     match value {
         Value::Map(map) => Ok(map),
-        _ => Err(error("a map is expected")),
+        _ => Err(error("expected a map")),
     }
 }
 

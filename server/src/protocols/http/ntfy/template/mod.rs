@@ -41,15 +41,15 @@ impl RenderJob {
     pub fn render(self) -> Result<Fields, HttpError> {
         check_json_size(&self.data)?;
         let data = json::parse(&self.data)
-            .map_err(|error| HttpError::new(40042, format!("a template needs a JSON body: {error}")))?;
+            .map_err(|error| HttpError::new(40042, format!("templates require a JSON body: {error}")))?;
         let mut rendered = match self.name.as_str() {
             "alertmanager" => webhooks::alertmanager(&data),
             "grafana" => webhooks::grafana(&data),
             "github" => webhooks::github(&data, self.github_event.as_deref()),
             name if is_truthy(name) => Fields::new(),
             name => {
-                let expected = "yes, grafana, alertmanager and github are known";
-                return Err(HttpError::new(40047, format!("there is no template {name:?}: {expected}")));
+                let expected = "expected yes, grafana, alertmanager or github";
+                return Err(HttpError::new(40047, format!("unknown template {name:?}: {expected}")));
             }
         };
 

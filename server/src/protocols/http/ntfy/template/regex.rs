@@ -47,7 +47,7 @@ fn compile(pattern: &str, haystack: &str) -> Result<Result<Regex>> {
     let fitting = smaller.into_iter().find_map(|size| Some((build(size).ok()?, size)));
     let (regex, size) = match fitting.map_or_else(|| build(largest).map(|regex| (regex, largest)), Ok) {
         Ok(compiled) => compiled,
-        Err(cause) => return Ok(Err(error(&format!("in the regular expression: {cause}")))),
+        Err(cause) => return Ok(Err(error(&format!("invalid regular expression: {cause}")))),
     };
     if regex.captures_len() > MAX_GROUPS + 1 || haystack.len().saturating_mul(size) > MAX_SEARCH {
         return Err(error("the regular expression is too complex for this text"));

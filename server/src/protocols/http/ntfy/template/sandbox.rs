@@ -70,9 +70,10 @@ impl Sandbox {
         let mut buffer = vec![0; MAX_TEXT + 1];
         let mut free = &mut buffer[..];
         let result = template.execute(&mut free, &self.data);
-        let Some(length) = (!free.is_empty()).then(|| MAX_TEXT + 1 - free.len()) else {
-            return Err(HttpError::new(40041, format!("the output may have at most {MAX_TEXT} bytes")));
-        };
+        if free.is_empty() {
+            return Err(HttpError::new(40041, format!("output exceeds the limit of {MAX_TEXT} bytes")));
+        }
+        let length = MAX_TEXT + 1 - free.len();
         result.map_err(|error| template_error(40045, &error))?;
         Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
     }
@@ -118,7 +119,13 @@ fn meter(args: &[Value]) -> Result<Value, FuncError> {
 /// gtmpl formats errors as `template: NAME:LINE:COLUMN:LENGTH:MESSAGE`, followed by the enclosing
 /// nodes. Only the message is kept, because the positions refer to the instrumented source.
 fn template_error(code: u32, error: &impl ToString) -> HttpError {
-    let mut message = error.to_string();
+    let text = error.to_string();
+    let mut detail = text.split("\n  caused by: ").next().unwrap_or_default();
+    while let Some(rest) = detail.strip_prefix("template: ").and_then(|rest| rest.splitn(5, ':').nth(4)) {
+        detail = rest.trim_start();
+    }
+
+    let mut message = detail.replace(&format!("{METER} "), "");
     if message.len() > MAX_ERROR {
         message.replace_range(message.floor_char_boundary(MAX_ERROR).., "…");
     }
@@ -160,7 +167,7 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                 _ => {}
             }
             if depth > MAX_DEPTH {
-                return Err(HttpError::new(40043, format!("it may be nested at most {MAX_DEPTH} levels deep")));
+                return Err(HttpError::new(40043, format!("nesting exceeds the limit of {MAX_DEPTH} levels")));
             }
 
             let is_declared = || [":=", "=", ","].iter().any(|operator| after.trim_start().starts_with(operator));
@@ -175,7 +182,7 @@ fn instrument(mut rest: &str) -> Result<String, HttpError> {
                 out.extend(["(", METER, " ", token, ")"]);
             } else if token.starts_with(['"', '\'', '`']) {
                 let literal =
-                    requote(token).ok_or_else(|| HttpError::new(40043, "a quoted literal is malformed"))?;
+                    requote(token).ok_or_else(|| HttpError::new(40043, "malformed quoted literal"))?;
                 out.push_str(&literal);
             } else {
                 out.push_str(if token.starts_with("/*") { "/**/" } else { token });
@@ -282,6 +289,13 @@ mod tests {
         ] {
             assert_eq!(render(source).as_deref(), Ok(expected), "{source}");
         }
+    }
+
+    #[test]
+    fn errors_omit_gtmpl_positions() {
+        let message = |source| render(source).expect_err(source).message;
+        assert_eq!(message("{{missing .a}}"), "function missing not defined");
+        assert_eq!(message("{{print (div 1 0)}}"), "integer overflow or division by zero");
     }
 
     #[test]

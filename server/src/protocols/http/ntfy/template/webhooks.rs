@@ -52,7 +52,8 @@ pub fn grafana(json: &Value) -> Fields {
     let emoji = if is_resolved(json) || json["state"] == "ok" { "✅" } else { "🚨" };
     // Grafana's message describes every alert in full. If it is too long, the compact list fits
     // more alerts.
-    let (original, has_alerts) = (text(&json["message"]), !list(&json["alerts"]).is_empty());
+    let original = text(&json["message"]);
+    let has_alerts = !list(&json["alerts"]).is_empty();
     let is_complete = (1..=MAX_MESSAGE).contains(&original.len()) && truncated_alerts(json) == 0;
     let message = if has_alerts && !is_complete { format_alerts(json) } else { original.to_owned() };
 
@@ -141,7 +142,9 @@ fn format_alerts(json: &Value) -> String {
     let mut alerts: Vec<&Value> = list(&json["alerts"]).iter().collect();
     alerts.sort_by_key(|alert| is_resolved(alert));
 
-    let (mut out, mut shown, mut previous) = (String::new(), 0, None);
+    let mut out = String::new();
+    let mut shown = 0;
+    let mut previous = None;
     for &alert in &alerts {
         let heading = (is_resolved(alert), &alert["annotations"]);
         let mut lines = Vec::new();
@@ -165,7 +168,8 @@ fn format_alerts(json: &Value) -> String {
             break;
         }
         out += &entry;
-        (shown, previous) = (shown + 1, Some(heading));
+        shown += 1;
+        previous = Some(heading);
     }
 
     let omitted = (alerts.len() - shown).saturating_add(truncated_alerts(json));

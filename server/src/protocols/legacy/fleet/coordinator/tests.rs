@@ -21,7 +21,7 @@ impl Fleet {
     }
 
     fn handle_line(&mut self, key: u64, line: &str) -> LineOutcome {
-        let line = Line::parse(line.as_bytes()).expect("a line of the table");
+        let line = Line::parse(line.as_bytes()).expect("line is valid");
         let identity = || ClientIdentity { client: format!("anon-{key}"), addr: format!("127.0.0.1:{key}") };
         self.coordinator.handle_line(key, line, identity, self.now)
     }
@@ -29,7 +29,7 @@ impl Fleet {
     /// Handles a line that must be accepted, and returns the lines sent in response with their
     /// recipients.
     fn send(&mut self, key: u64, line: &str) -> Vec<(u64, String)> {
-        assert_eq!(self.handle_line(key, line), LineOutcome::Accepted, "{key} said {line}");
+        assert_eq!(self.handle_line(key, line), LineOutcome::Accepted, "client {key} sent {line}");
         sent_lines(&self.effects())
     }
 
@@ -90,7 +90,7 @@ fn completed_session_produces_report() {
     assert_eq!((client.file_mb, client.chunk_mb), (Some(50.0), Some(10.0)));
     let channels: Vec<String> = published_events(&effects).into_iter().map(|(channel, _)| channel).collect();
     assert_eq!(channels, ["fleet.alpha-20260501T093000Z.100", "fleet.alpha-20260501T093000Z.report"]);
-    assert_eq!(fleet.disconnect(1), [], "a client that is done has left already");
+    assert_eq!(fleet.disconnect(1), [], "disconnect after done has no effect");
 }
 
 #[test]
@@ -106,8 +106,8 @@ fn sixth_client_is_queued_until_slot_frees() {
         let waiting = Event::Waiting { client: format!("anon-{key}"), position: key as usize - 5 };
         assert_eq!(published_events(&effects), [("fleet.alpha-20260501T093000Z.line".to_owned(), waiting)]);
     }
-    assert!(matches!(fleet.handle_line(6, "hb"), LineOutcome::Invalid(_)), "it has no id yet");
-    assert_eq!(sent_lines(&fleet.disconnect(7)), [], "clients that leave the line are forgotten");
+    assert!(matches!(fleet.handle_line(6, "hb"), LineOutcome::Invalid(_)), "a queued client has no id");
+    assert_eq!(sent_lines(&fleet.disconnect(7)), [], "a queued client's disconnect frees no slot");
     fleet.advance(4);
     assert_eq!(fleet.handle_line(2, "done"), LineOutcome::Done);
     let effects = fleet.effects();
@@ -145,7 +145,7 @@ fn disconnect_without_done_aborts_client() {
 fn out_of_order_lines_have_no_effect() {
     let mut fleet = Fleet::new();
     for line in ["ready", "start", "hb", "file_stats:1:2", "send_stats:1:1", "file_roll"] {
-        assert_eq!(fleet.handle_line(1, line), LineOutcome::Invalid("get_cid comes first"), "{line}");
+        assert_eq!(fleet.handle_line(1, line), LineOutcome::Invalid("get_cid must be sent first"), "{line}");
     }
     assert_eq!(fleet.handle_line(1, "done"), LineOutcome::Done, "a client may always leave");
     assert_eq!(fleet.effects(), []);

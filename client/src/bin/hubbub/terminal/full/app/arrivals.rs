@@ -36,7 +36,7 @@ impl App {
             Incoming::Request(request) => self.handle_request(&request),
             Incoming::Unsubscribed(pattern) => {
                 let text =
-                    format!("{pattern} is no longer subscribed: the hub refused it; /join tries again");
+                    format!("unsubscribed from {pattern}: the hub rejected the subscription; use /join to retry");
                 let now = self.now;
                 self.update_hub_and_active(|c| {
                     c.scrollback.push(now, EntryKind::Error(text.as_str().into()));
@@ -100,7 +100,7 @@ impl App {
         let Some(index) = self.direct_for_sender(&direct.from, server.as_deref()) else {
             let text = wire::parse_string(direct.data.get()).unwrap_or(direct.data.get().into());
             let from = server.map(|server| format!("{}@{server}", direct.from)).unwrap_or(direct.from);
-            self.conversations[0].push_notice(timestamp, format!("{from} writes: {text}"));
+            self.conversations[0].push_notice(timestamp, format!("message from {from}: {text}"));
             return self.notify_hub_conversation();
         };
         let message = ChatMessage { mention: true, ..ChatMessage::new(direct.from, direct.data) };
@@ -124,18 +124,20 @@ impl App {
 
     /// Displays a direct message that the user sent, because the hub does not echo it.
     pub(super) fn push_sent_direct(&mut self, to: &str, data: Box<RawValue>) {
-        let (index, now, from) = (self.open_direct(to), self.now, self.identity.name.clone());
+        let index = self.open_direct(to);
+        let now = self.now;
+        let from = self.identity.name.clone();
         self.conversations[index].pinned = true;
         self.conversations[index].push_message(now, ChatMessage { own: true, ..ChatMessage::new(from, data) }, true);
         if index != self.active_index {
-            self.flash(format!("said to {to}"));
+            self.flash(format!("sent to {to}"));
         }
     }
 
     fn handle_request(&mut self, request: &ServiceRequest) {
         let text = wire::parse_string(request.data.get()).unwrap_or(request.data.get().into());
         let notice = format!(
-            "{} asks {}: {text}\nanswer with /respond {} TEXT",
+            "request from {} to {}: {text}\nreply with /respond {} TEXT",
             request.from, request.service, request.request_id
         );
         let now = self.now;
@@ -191,7 +193,7 @@ impl App {
         // Direct messages cannot be replayed.
         let is_direct = |c: &&mut super::Conversation| matches!(c.kind, ConversationKind::Direct(_) | ConversationKind::Anonymous);
         for conversation in self.conversations.iter_mut().filter(is_direct) {
-            conversation.push_gap(now, format!("no connection for {seconds:.1} s, what was written is lost"));
+            conversation.push_gap(now, format!("offline for {seconds:.1} s; messages sent meanwhile were lost"));
         }
         self.invalidate_topics();
         self.poll_times = super::asking::PollTimes::default();

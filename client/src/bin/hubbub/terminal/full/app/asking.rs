@@ -153,7 +153,9 @@ impl App {
 
     /// Marks all topics as stale.
     pub(super) fn invalidate_topics(&mut self) {
-        self.conversations.iter_mut().for_each(|conversation| conversation.topic_polled_at = 0);
+        for conversation in &mut self.conversations {
+            conversation.topic_polled_at = 0;
+        }
     }
 
     /// Applies the result of a background query.
@@ -185,7 +187,7 @@ impl App {
             }
             QueryResult::History(channel, messages) => self.merge_history(&channel, messages),
             QueryResult::HistoryUnavailable(channel) => {
-                let (now, text) = (self.now, "earlier messages are not shown: the database cannot be read");
+                let (now, text) = (self.now, "history unavailable: database error");
                 self.update_channel(&channel, |conversation| conversation.push_gap(now, text.to_owned()));
             }
             QueryResult::Channels(names) => self.name_cache.channels = truncate_names(names),

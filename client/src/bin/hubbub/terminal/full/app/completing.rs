@@ -31,7 +31,7 @@ impl App {
     fn build_menu(&self, line: &str, cursor: usize, commands: &[CommandInfo]) -> Option<CompletionMenu> {
         let (channels, users) = (self.channel_names(), self.user_names());
         let sources =
-            CompletionSources { commands: commands, channels: &channels, users: &users, services: &self.name_cache.services };
+            CompletionSources { commands, channels: &channels, users: &users, services: &self.name_cache.services };
         complete(line, cursor, &sources).map(|completion| CompletionMenu::new(line, cursor, completion))
     }
 
@@ -47,7 +47,8 @@ impl App {
             }
             return;
         };
-        let (selected, (line, cursor)) = (menu.selected().cloned(), menu.clone().revert());
+        let selected = menu.selected().cloned();
+        let (line, cursor) = menu.clone().revert();
         let Some(mut menu) = self.build_menu(&line, cursor, &CommandInfo::all()) else { return };
         for _ in 0..menu.candidates().len() {
             menu.next();

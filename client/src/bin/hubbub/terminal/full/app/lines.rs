@@ -69,7 +69,7 @@ impl App {
             return;
         }
         if self.active().kind == ConversationKind::Anonymous && is_message(&line) {
-            return self.flash("several senders share this conversation; reply with /msg NAME TEXT");
+            return self.flash("this conversation has several senders; reply with /msg NAME TEXT");
         }
         self.active_mut().draft.take();
         self.record_history(&line);
@@ -169,7 +169,7 @@ impl App {
         let is_text = !line.is_empty() && is_message(line);
         for failure in &result.failures {
             let text = match (is_text, result.in_doubt) {
-                (true, true) => format!("{failure}: it may or may not have been sent: {line}"),
+                (true, true) => format!("{failure}; may not have been sent: {line}"),
                 (true, false) => format!("{failure}; not sent: {line}"),
                 (false, _) => failure.clone(),
             };
@@ -227,7 +227,7 @@ impl App {
             Some(index) => self.activate(index),
             None => {
                 let text = format!(
-                    "there is no conversation {}; /join a channel or /query a person",
+                    "no conversation named {}; use /join CHANNEL or /query NAME",
                     sanitize_line(name)
                 );
                 let now = self.now;
@@ -242,8 +242,8 @@ impl App {
         let Some(index) = index else { return self.activate_by_name(name) };
         let conversation = &mut self.conversations[index];
         conversation.muted = !conversation.muted;
-        let state = if conversation.muted { "is muted" } else { "is no longer muted" };
-        let text = format!("{} {state}", conversation.name());
+        let verb = if conversation.muted { "muted" } else { "unmuted" };
+        let text = format!("{verb} {}", conversation.name());
         self.flash(text);
     }
 

@@ -132,7 +132,7 @@ impl App {
             let c = &self.conversations[index];
             let server_is_dead = c.server.as_ref().is_some_and(|previous| !self.connection.live_servers.contains(previous));
             if server_is_dead && c.draft.is_empty() {
-                let (now, text) = (self.now, format!("{name} writes from {server} now"));
+                let (now, text) = (self.now, format!("{name} is now on {server}"));
                 self.conversations[index].push_notice(now, text);
                 self.conversations[index].server = Some(server.to_owned());
                 return Some(index);
@@ -297,7 +297,7 @@ impl App {
                 1 => largest.clear(),
                 _ => largest.scrollback.trim_to(size(largest) / 2),
             }
-            largest.push_notice(now, "older messages were dropped: all conversations together may take 128 MiB");
+            largest.push_notice(now, "older messages were dropped: the total scrollback is limited to 128 MiB");
         }
     }
 }

@@ -251,7 +251,7 @@ impl App {
     pub fn switch_after_command(&mut self, source: &ConversationKind, target: Option<&Target>, created: Option<usize>) {
         if self.active().kind != *source || !self.active().draft.is_empty() {
             if let Some(index) = created {
-                self.flash(format!("{} is joined", self.conversations[index].name()));
+                self.flash(format!("joined {}", self.conversations[index].name()));
             }
             return;
         }
@@ -313,7 +313,7 @@ impl App {
 
     /// Returns the display name of the first key bound to `action`.
     pub fn key_name(&self, action: KeyAction) -> String {
-        self.keymap.keys_for(action).into_iter().next().unwrap_or_else(|| "no key".to_owned())
+        self.keymap.keys_for(action).into_iter().next().unwrap_or_else(|| "(unbound)".to_owned())
     }
 
     /// Shows a transient message in the status line.
@@ -334,11 +334,12 @@ impl App {
 
     /// Adds the startup notice to the hub conversation.
     pub fn greet(&mut self, version: &str) {
-        let (server, now) = (self.identity.server.clone(), self.now);
-        let (keys, leave) = (self.key_name(KeyAction::Help), self.key_name(KeyAction::Interrupt));
+        let server = &self.identity.server;
+        let help_key = self.key_name(KeyAction::Help);
+        let quit_key = self.key_name(KeyAction::Interrupt);
         let text =
-            format!("{server} {version}; /help lists the commands, {keys} the keys, {leave} twice quits");
-        self.conversations[0].push_notice(now, text);
+            format!("{server} {version}; /help lists the commands, {help_key} shows the keys, {quit_key} twice quits");
+        self.conversations[0].push_notice(self.now, text);
     }
 
     /// Activates the first existing conversation among `labels`. Anything typed during startup

@@ -60,7 +60,7 @@ impl App {
 
     fn insert(&mut self, text: &str) {
         if !self.active_mut().draft.insert(text) {
-            let message = format!("too long: {} bytes, and a message has {MAX_DRAFT_BYTES} at the most", text.len());
+            let message = format!("too long: {} bytes (the limit is {MAX_DRAFT_BYTES})", text.len());
             self.flash(message);
         }
     }
@@ -87,7 +87,7 @@ impl App {
             Mode::Search(_) => self.edit_search(|search| search.push_str(&first_line)),
             Mode::Password(login) => login.password.push_str(&first_line),
             Mode::Typing => self.insert(text),
-            _ => self.flash("nothing was pasted: close what is open first"),
+            _ => self.flash("cannot paste here; press Esc first"),
         }
     }
 
@@ -218,7 +218,7 @@ impl App {
         }
         self.mode = Mode::Typing;
         let key = self.key_name(KeyAction::Interrupt);
-        self.flash(format!("{key} again quits"));
+        self.flash(format!("press {key} again to quit"));
     }
 
     fn cycle_conversation(&mut self, next: bool) {
@@ -234,7 +234,7 @@ impl App {
         let has_mention = |index: &usize| is_unread(index) && self.conversations[*index].mentions > 0;
         match following.clone().find(has_mention).or_else(|| following.clone().find(is_unread)) {
             Some(index) => self.activate(index),
-            None => self.flash("nothing is unread"),
+            None => self.flash("no unread messages"),
         }
     }
 
@@ -344,10 +344,10 @@ impl App {
     fn start_copying(&mut self) {
         let last_visible = self.last_frame.row_entries.iter().rev().find_map(|row| *row);
         let newest = self.active().scrollback.last().map(|entry| entry.id);
-        let Some(cursor) = last_visible.or(newest) else { return self.flash("there is nothing to copy here") };
+        let Some(cursor) = last_visible.or(newest) else { return self.flash("nothing to copy") };
         self.mode = Mode::Copy(Selection { cursor, mark: None });
         // Anchor the view so that new messages do not move it.
-        if let (true, Some(id)) = (self.active().scroll.is_following(), newest) {
+        if let Some(id) = newest.filter(|_| self.active().scroll.is_following()) {
             self.active_mut().scroll = ScrollPosition::Anchored { id, below: 0 };
         }
     }
@@ -406,7 +406,7 @@ impl App {
     fn copy_selection(&mut self) {
         let Some(range) = self.selected_range() else {
             self.stop_copying();
-            return self.flash("what was chosen is not kept any more");
+            return self.flash("the selected messages are no longer in the scrollback");
         };
         let count = range.clone().count();
         let entries = range.filter_map(|index| self.active().scrollback.get(index));

@@ -9,7 +9,7 @@ fn strings(words: &[&str]) -> Vec<String> {
 
 /// Completes `line` at the cursor marker `|`, using a fixed set of names.
 fn tab(line: &str) -> Option<Completion> {
-    let cursor = line.find('|').expect("the test has a cursor");
+    let cursor = line.find('|').expect("the line must contain a cursor marker");
     let line = line.replacen('|', "", 1);
     let commands = CommandInfo::all();
     let sources = CompletionSources {
@@ -28,7 +28,7 @@ fn candidates(line: &str) -> Vec<String> {
 
 /// Returns `line` after one press of Tab.
 fn after_tab(line: &str) -> String {
-    let completion = tab(line).expect("there is a candidate");
+    let completion = tab(line).expect("expected a candidate");
     let mut menu = CompletionMenu::new(&line.replacen('|', "", 1), line.find('|').unwrap_or(0), completion);
     menu.next();
     let (mut line, cursor) = menu.apply();
@@ -39,13 +39,13 @@ fn after_tab(line: &str) -> String {
 #[test]
 fn slash_completes_commands() {
     assert_eq!(candidates("/wh|"), ["/whoami", "/whois ", "/who "]);
-    assert_eq!(candidates("/who|"), ["/who ", "/whoami", "/whois "], "what is whole comes first");
+    assert_eq!(candidates("/who|"), ["/who ", "/whoami", "/whois "], "an exact match comes first");
     assert_eq!(candidates("/WHOI|"), ["/whois "]);
     assert_eq!(after_tab("/subs|"), "/subscribe |");
     assert_eq!(after_tab("/quie|"), "/quiet |");
     assert_eq!(after_tab("/clos|"), "/close|");
     assert!(candidates("/|").len() > 20);
-    assert!(!candidates("/hel|").contains(&"/hello ".to_string()), "what cannot be typed is not offered");
+    assert!(!candidates("/hel|").contains(&"/hello ".to_string()), "JSON-only commands are not offered");
     assert_eq!(candidates("//wh|"), [] as [&str; 0]);
 }
 
@@ -56,7 +56,7 @@ fn aliases_are_offered_on_prefix_match() {
     assert!(join.starts_with("= subscribe CHANNEL… [group=NAME"), "{join}");
     assert_eq!(candidates("/nick|"), ["/nick "]);
     assert_eq!(candidates("/pub|"), ["/publish "]);
-    assert_eq!(candidates("/bye|"), ["/bye "], "it is whole, so Tab adds the space");
+    assert_eq!(candidates("/bye|"), ["/bye "], "a complete word gets a trailing space");
     // Name prefixes rank first, then aliases, then substrings.
     assert_eq!(candidates("/lea|"), ["/leave ", "/clear"]);
     assert_eq!(candidates("/scribe|"), ["/subscribe ", "/unsubscribe "]);
@@ -104,7 +104,7 @@ fn candidates_are_ranked_and_limited() {
     let many: Vec<String> = (0..1000).map(|n| format!("room{n}")).collect();
     let commands = CommandInfo::all();
     let sources = CompletionSources { commands: &commands, channels: &many, users: &[], services: &[] };
-    let completion = complete("/who room", 9, &sources).expect("there are rooms");
+    let completion = complete("/who room", 9, &sources).expect("expected candidates");
     assert_eq!(completion.candidates.len(), MAX_CANDIDATES);
     assert_eq!(completion.candidates[49].text, "room49 ");
 }
@@ -122,7 +122,7 @@ fn completed_word_gets_exactly_one_space() {
 fn cursor_inside_word_replaces_whole_word() {
     assert_eq!(after_tab("/whois ev|ery"), "/whois eve |");
     assert_eq!(after_tab("/su|xx ops"), "/subscribe |ops");
-    let completion = tab("/who db|").expect("there is a candidate");
+    let completion = tab("/who db|").expect("expected a candidate");
     assert_eq!((completion.start, completion.end), (5, 7));
 }
 
@@ -160,7 +160,7 @@ fn argument_types_match_command_table() {
 
 #[test]
 fn menu_cycles_and_reverts() {
-    let completion = tab("say @ev| now").expect("there are candidates");
+    let completion = tab("say @ev| now").expect("expected candidates");
     let mut menu = CompletionMenu::new("say @ev now", 7, completion);
     assert_eq!((menu.selected_index(), menu.apply()), (None, ("say @ev now".into(), 7)));
     let mut seen = Vec::new();

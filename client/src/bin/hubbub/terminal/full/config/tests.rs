@@ -16,7 +16,7 @@ fn empty_file_and_example_yield_defaults() {
     let uncommented = EXAMPLE.lines().map(line).collect::<Vec<_>>().join("\n");
     assert_eq!(parse(&uncommented), Ok(Config::default()), "{uncommented}");
     for (name, _) in OPTIONS.iter().filter(|(name, _)| *name != "name" && *name != "keys") {
-        assert!(uncommented.contains(&format!("\n{name} = ")), "{name} is in the example");
+        assert!(uncommented.contains(&format!("\n{name} = ")), "{name} is missing from the example");
     }
 }
 
@@ -51,64 +51,71 @@ fn every_setting_is_parsed() {
 #[test]
 fn errors_report_position_key_and_expected_value() {
     for (text, expected) in [
-        ("nmae = 'bob'", "line 1, column 1: there is no \"nmae\"; is name meant?"),
-        ("\npaste_lines = 5", "line 2, column 1: there is no \"paste_lines\"; is paste-lines meant?"),
-        ("zebra = 1", "line 1, column 1: there is no \"zebra\"; there are name, theme, join"),
-        ("[colours]\nx = 1", "line 1, column 2: there is no \"colours\"; there are name"),
-        ("name = 'b b'", "line 1, column 8: name: \"b b\": a name is 1 to 32 of"),
-        ("name = 7", "line 1, column 8: name: 7 is not a name in quotes"),
+        ("nmae = 'bob'", "line 1, column 1: unknown setting \"nmae\"; did you mean name?"),
+        ("\npaste_lines = 5", "line 2, column 1: unknown setting \"paste_lines\"; did you mean paste-lines?"),
+        ("zebra = 1", "line 1, column 1: unknown setting \"zebra\"; expected one of name, theme, join"),
+        ("[colours]\nx = 1", "line 1, column 2: unknown setting \"colours\"; expected one of name"),
+        ("name = 'b b'", "line 1, column 8: name: \"b b\": a name must be 1 to 32 characters"),
+        ("name = 7", "line 1, column 8: name: expected a quoted name, found 7"),
         (
             "theme = 'drak'",
-            "line 1, column 9: theme: \"drak\" is not one of auto, dark, light, none; is dark meant?",
+            "line 1, column 9: theme: expected one of auto, dark, light, none, found \"drak\"; did you mean dark?",
         ),
-        ("theme = 'blue'", "line 1, column 9: theme: \"blue\" is not one of auto, dark, light, none"),
+        ("theme = 'blue'", "line 1, column 9: theme: expected one of auto, dark, light, none, found \"blue\""),
         (
             "join = 'ops'",
-            "line 1, column 8: join: \"ops\" is not a list of channels, such as [\"ops\", \"build.>\"]",
+            "line 1, column 8: join: expected a list of channels, such as [\"ops\", \"build.>\"], found \"ops\"",
         ),
         ("join = ['ops',\n 'a..b']", "line 2, column 2: join: \"a..b\": a token between dots"),
-        ("join = ['ops', 7]", "line 1, column 16: join: 7 is not a text in quotes"),
-        ("rejoin = 'yes'", "line 1, column 10: rejoin: \"yes\" is not true or false"),
-        ("scrollback = 99", "line 1, column 14: scrollback: 99 is not a whole number from 100 to 1000000"),
-        ("scrollback = 1e3", "line 1, column 14: scrollback: 1e3 is not a whole number"),
-        ("history = -1", "line 1, column 11: history: -1 is not a whole number from 0 to 1000"),
-        ("history = 99999999999999999999999", "line 1, column 11: history: 99999999999999999999999 is not"),
-        ("frames = 9", "line 1, column 10: frames: 9 is not a whole number from 10 to 240"),
-        ("frames = 65546", "line 1, column 10: frames: 65546 is not a whole number from 10 to 240"),
-        ("time = '%Q'", "line 1, column 8: time: \"%Q\" is no format of times: %H hour, %M minute"),
-        ("time = '%'", "line 1, column 8: time: \"%\" is no format of times"),
-        ("time = '%A %H:%M'", "line 1, column 8: time: \"%A %H:%M\" takes up to 15 columns: at most 12"),
-        ("time = '%B %d. %y'", "line 1, column 8: time: \"%B %d. %y\" takes up to 16 columns: at most 12"),
-        ("time = '%c'", "line 1, column 8: time: \"%c\" takes up to "),
-        ("time = '漢漢漢漢漢漢漢'", "line 1, column 8: time: \"漢漢漢漢漢漢漢\" takes up to 14 columns"),
-        ("time = '%H%n%M'", "line 1, column 8: time: \"%H%n%M\" has characters that are no text"),
-        ("time = \"\\u001b[2J\"", "line 1, column 8: time: \"\\u{1b}[2J\" has characters that are no text"),
-        ("time = 12:30:00", "line 1, column 8: time: a date is not a format of times, such as \"%H:%M\""),
-        ("highlight = ['a', ' ']", "line 1, column 19: highlight: an empty word would mark every message"),
-        ("highlight = [\"\\u202e\"]", "line 1, column 14: highlight: \"\\u{202e}\" has characters"),
-        ("away-after = '9s'", "line 1, column 14: away-after: \"9s\" is not a time such as \"15m\" or"),
-        ("away-after = '8days'", "line 1, column 14: away-after: \"8days\" is not a time such as"),
-        ("away-after = 15", "line 1, column 14: away-after: 15 is not a time such as \"15m\""),
-        ("bell = true", "line 1, column 8: bell: true is not one of mentions, all, never"),
-        ("keys = 1", "line 1, column 8: keys: 1 is not a section: [keys]"),
+        ("join = ['ops', 7]", "line 1, column 16: join: expected a string, found 7"),
+        ("rejoin = 'yes'", "line 1, column 10: rejoin: expected true or false, found \"yes\""),
+        ("scrollback = 99", "line 1, column 14: scrollback: expected an integer from 100 to 1000000, found 99"),
+        ("scrollback = 1e3", "line 1, column 14: scrollback: expected an integer from 100 to 1000000, found 1e3"),
+        ("history = -1", "line 1, column 11: history: expected an integer from 0 to 1000, found -1"),
         (
-            "[keys]\nswicher = 'f2'",
-            "line 2, column 1: keys: swicher: there is no such action; is switcher meant?",
+            "history = 99999999999999999999999",
+            "line 1, column 11: history: expected an integer from 0 to 1000, found 99999999999999999999999",
         ),
-        ("[keys]\nundo = 'ctrl+z'", "line 2, column 1: keys: undo: \"ctrl+z\" is no key: keys look like"),
-        ("[keys]\nundo = 7", "line 2, column 8: keys: undo: 7 is not a key such as \"ctrl-k\", or a list"),
-        ("[keys]\nhelp = 'f3'\nundo = 'f3'", "line 3, column 1: keys: undo: f3 is a key of help as well"),
-        ("[keys]\n'a b' = 'f3'", "line 2, column 1: keys: \"a b\": there is no such action"),
+        ("frames = 9", "line 1, column 10: frames: expected an integer from 10 to 240, found 9"),
+        ("frames = 65546", "line 1, column 10: frames: expected an integer from 10 to 240, found 65546"),
+        ("time = '%Q'", "line 1, column 8: time: \"%Q\" is not a valid time format: use %H (hour), %M (minute)"),
+        ("time = '%'", "line 1, column 8: time: \"%\" is not a valid time format"),
+        ("time = '%A %H:%M'", "line 1, column 8: time: \"%A %H:%M\" is up to 15 columns wide (the limit is 12)"),
+        ("time = '%B %d. %y'", "line 1, column 8: time: \"%B %d. %y\" is up to 16 columns wide (the limit is 12)"),
+        ("time = '%c'", "line 1, column 8: time: \"%c\" is up to "),
+        ("time = '漢漢漢漢漢漢漢'", "line 1, column 8: time: \"漢漢漢漢漢漢漢\" is up to 14 columns wide"),
+        ("time = '%H%n%M'", "line 1, column 8: time: \"%H%n%M\" contains line breaks or unprintable"),
+        ("time = \"\\u001b[2J\"", "line 1, column 8: time: \"\\u{1b}[2J\" contains line breaks or unprintable"),
+        ("time = 12:30:00", "line 1, column 8: time: expected a time format such as \"%H:%M\", found a date"),
+        ("highlight = ['a', ' ']", "line 1, column 19: highlight: a highlight word must not be empty"),
+        ("highlight = [\"\\u202e\"]", "line 1, column 14: highlight: \"\\u{202e}\" contains unprintable"),
+        (
+            "away-after = '9s'",
+            "line 1, column 14: away-after: expected a duration from 10s to 7days, such as \"15m\" or \"1h 30m\", \
+             or \"never\", found \"9s\"",
+        ),
+        ("away-after = '8days'", "line 1, column 14: away-after: expected a duration from 10s to 7days"),
+        ("away-after = 15", "line 1, column 14: away-after: expected a duration from 10s to 7days, such as \"15m\""),
+        ("bell = true", "line 1, column 8: bell: expected one of mentions, all, never, found true"),
+        ("keys = 1", "line 1, column 8: keys: expected a [keys] section"),
+        ("[keys]\nswicher = 'f2'", "line 2, column 1: keys: swicher: unknown action; did you mean switcher?"),
+        ("[keys]\nundo = 'ctrl+z'", "line 2, column 1: keys: undo: invalid key \"ctrl+z\": expected a key such as"),
+        (
+            "[keys]\nundo = 7",
+            "line 2, column 8: keys: undo: expected a key such as \"ctrl-k\", or a list of keys, found 7",
+        ),
+        ("[keys]\nhelp = 'f3'\nundo = 'f3'", "line 3, column 1: keys: undo: f3 is already bound to help"),
+        ("[keys]\n'a b' = 'f3'", "line 2, column 1: keys: \"a b\": unknown action"),
         ("name = 'bob", "line 1, column 12: "),
         ("name 'bob'", "line 1, column "),
         ("title = true\ntitle = false", "line 2, column 1: "),
     ] {
         let error = parse(text).expect_err(text);
-        assert!(error.starts_with(expected), "{text}\n  told {error}\n  not  {expected}");
+        assert!(error.starts_with(expected), "{text}\n  actual   {error}\n  expected {expected}");
         assert!(!error.contains('\n') && error.len() > expected.len() - 1, "{error}");
     }
     let many = format!("highlight = [{}]", "'x',".repeat(101));
-    assert!(parse(&many).unwrap_err().contains("101 are too many: at most 100"));
+    assert!(parse(&many).unwrap_err().contains("too many items: 101 (the limit is 100)"));
     let long = format!("time = '{}'", "%".repeat(100));
     assert!(parse(&long).unwrap_err().contains("is too long"));
 }
@@ -117,7 +124,7 @@ fn errors_report_position_key_and_expected_value() {
 fn all_errors_are_reported_in_file_order() {
     let errors = parse("title = 1\nbell = 'loud'\nabsent = 2\n").unwrap_err();
     let lines: Vec<_> = errors.lines().map(|line| line.split(": ").nth(1).unwrap()).collect();
-    assert_eq!(lines, ["title", "bell", "there is no \"absent\"; there are name, theme, join, rejoin, people, \
+    assert_eq!(lines, ["title", "bell", "unknown setting \"absent\"; expected one of name, theme, join, rejoin, people, \
         conversations, mouse, scrollback, history, paste-lines, time, highlight, away-after, bell, title, frames, keys"]);
 }
 
@@ -132,11 +139,11 @@ fn explicit_file_must_exist_and_be_readable() {
     let absent = load(Some(&dir.path().join("absent.toml"))).unwrap_err();
     assert_eq!(absent.exit, crate::exit::Exit::Usage);
     assert!(absent.message.contains("absent.toml: No such file"), "{}", absent.message);
-    assert!(load(Some(dir.path())).is_err(), "a folder");
+    assert!(load(Some(dir.path())).is_err(), "a directory is rejected");
     assert_eq!(load_bytes(b"frames = 60").unwrap().frames, 60);
     assert_eq!(
         load_bytes(b"\nframes = 1").unwrap_err(),
-        "FILE:2:10: frames: 1 is not a whole number from 10 to 240"
+        "FILE:2:10: frames: expected an integer from 10 to 240, found 1"
     );
 }
 

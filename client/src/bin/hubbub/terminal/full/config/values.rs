@@ -44,7 +44,7 @@ fn describe(value: Value<'_>) -> String {
 
 /// Returns an "expected …, found …" error for `value`.
 fn mismatch(value: Value<'_>, expected: impl AsRef<str>) -> ConfigError {
-    ConfigError::new(value.span(), format!("{} is not {}", describe(value), expected.as_ref()))
+    ConfigError::new(value.span(), format!("expected {}, found {}", expected.as_ref(), describe(value)))
 }
 
 fn string<'a>(value: &'a Spanned<DeValue<'_>>, expected: &str) -> Result<&'a str, ConfigError> {
@@ -65,7 +65,7 @@ where
         _ => None,
     };
     let number = number.and_then(|number| T::try_from(number).ok()).filter(|number| bounds.contains(number));
-    number.ok_or_else(|| mismatch(value, format!("a whole number from {} to {}", bounds.start(), bounds.end())))
+    number.ok_or_else(|| mismatch(value, format!("an integer from {} to {}", bounds.start(), bounds.end())))
 }
 
 /// Parses one of the keywords in `words`, ignoring ASCII case.
@@ -74,15 +74,17 @@ pub fn one_of<T: Copy>(value: Value<'_>, words: &[(&'static str, T)]) -> Result<
     let given = string(value, &format!("one of {all}"))?;
     let word = words.iter().find(|(word, _)| word.eq_ignore_ascii_case(given));
     word.map(|(_, value)| *value).ok_or_else(|| {
-        let meant = closest_match(given, words.iter().map(|(word, _)| *word));
-        let meant = meant.map(|word| format!("; is {word} meant?")).unwrap_or_default();
-        mismatch(value, format!("one of {all}{meant}"))
+        let mut error = mismatch(value, format!("one of {all}"));
+        if let Some(suggestion) = closest_match(given, words.iter().map(|(word, _)| *word)) {
+            error.message += &format!("; did you mean {suggestion}?");
+        }
+        error
     })
 }
 
 /// Parses a client name.
 pub fn name(value: Value<'_>) -> Result<Option<String>, ConfigError> {
-    let name = string(value, "a name in quotes")?;
+    let name = string(value, "a quoted name")?;
     let name = ClientName::parse(name).map_err(|error| ConfigError::new(value.span(), error.message))?;
     Ok(Some(name.to_string()))
 }
@@ -96,10 +98,10 @@ fn list<T>(
 ) -> Result<Vec<T>, ConfigError> {
     let items = value.get_ref().as_array().ok_or_else(|| mismatch(value, expected))?;
     if items.len() > max_len {
-        return Err(ConfigError::new(value.span(), format!("{} are too many: at most {max_len}", items.len())));
+        return Err(ConfigError::new(value.span(), format!("too many items: {} (the limit is {max_len})", items.len())));
     }
     let item = |item: &Spanned<DeValue<'_>>| {
-        let text = item.get_ref().as_str().ok_or_else(|| mismatch(item, "a text in quotes"))?;
+        let text = item.get_ref().as_str().ok_or_else(|| mismatch(item, "a string"))?;
         check(text).map_err(|message| ConfigError::new(item.span(), message))
     };
     items.iter().map(item).collect()
@@ -114,9 +116,9 @@ pub fn patterns(value: Value<'_>) -> Result<Vec<Pattern>, ConfigError> {
 /// Parses a list of highlight words.
 pub fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
     let check = |text: &str| match text {
-        text if text.trim().is_empty() => Err("an empty word would mark every message".to_owned()),
+        text if text.trim().is_empty() => Err("a highlight word must not be empty".to_owned()),
         text if text.chars().any(needs_escape) => {
-            Err(format!("{} has characters that nobody sees", quote(text)))
+            Err(format!("{} contains unprintable characters", quote(text)))
         }
         text if text.chars().count() > MAX_WORD_CHARS => {
             Err(format!("{} is too long: at most {MAX_WORD_CHARS} characters", quote(text)))
@@ -128,7 +130,7 @@ pub fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
 
 /// Parses an idle duration, or `"never"`.
 pub fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigError> {
-    let expected = "a time such as \"15m\" or \"1h 30m\", from 10s to 7days, or \"never\"";
+    let expected = "a duration from 10s to 7days, such as \"15m\" or \"1h 30m\", or \"never\"";
     let given = string(value, expected)?.trim();
     if given.eq_ignore_ascii_case("never") {
         return Ok(None);
@@ -139,12 +141,12 @@ pub fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigError> {
 
 /// Parses a `strftime` format and checks its maximum width.
 pub fn time(value: Value<'_>) -> Result<String, ConfigError> {
-    let format = string(value, "a format of times, such as \"%H:%M\"")?;
+    let format = string(value, "a time format such as \"%H:%M\"")?;
     match max_time_width(format) {
         Ok(columns) if columns <= MAX_TIME_COLUMNS => Ok(format.to_owned()),
         Ok(columns) => Err(ConfigError::new(
             value.span(),
-            format!("{} takes up to {columns} columns: at most {MAX_TIME_COLUMNS}", quote(format)),
+            format!("{} is up to {columns} columns wide (the limit is {MAX_TIME_COLUMNS})", quote(format)),
         )),
         Err(message) => Err(ConfigError::new(value.span(), format!("{} {message}", quote(format)))),
     }
@@ -156,7 +158,7 @@ pub fn time(value: Value<'_>) -> Result<String, ConfigError> {
 /// covers everything that affects the width.
 fn max_time_width(format: &str) -> Result<usize, String> {
     const INVALID: &str =
-        "is no format of times: %H hour, %M minute, %S second, %d day, %m month, %% a percent sign";
+        "is not a valid time format: use %H (hour), %M (minute), %S (second), %d (day), %m (month) or %%";
     if format.len() > MAX_TIME_FORMAT_BYTES {
         return Err(format!("is too long: at most {MAX_TIME_FORMAT_BYTES} bytes"));
     }
@@ -173,7 +175,7 @@ fn max_time_width(format: &str) -> Result<usize, String> {
         let mut formatted = String::new();
         write!(formatted, "{}", time.format_with_items(items.iter())).map_err(|_| INVALID)?;
         if formatted.chars().any(needs_escape) {
-            return Err("has characters that are no text: times stand on one line".to_owned());
+            return Err("contains line breaks or unprintable characters".to_owned());
         }
         widest = widest.max(formatted.width());
     }
@@ -183,7 +185,7 @@ fn max_time_width(format: &str) -> Result<usize, String> {
 /// Parses the `[keys]` table, which maps each action to a key or a list of keys.
 pub fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
     let DeValue::Table(table) = value.get_ref() else {
-        return Err(mismatch(value, "a section: [keys], and below it lines such as switcher = \"ctrl-k\""));
+        return Err(mismatch(value, "a [keys] section with entries such as switcher = \"ctrl-k\""));
     };
     let with_key = |action: &str, error| ConfigError { key: Some(format!("keys: {}", display_action(action))), ..error };
     let mut overrides = BTreeMap::new();

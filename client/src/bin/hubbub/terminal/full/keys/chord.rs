@@ -93,8 +93,7 @@ fn single_char(mut chars: impl Iterator<Item = char>) -> Option<char> {
 pub fn parse_key(text: &str) -> Result<Chord, String> {
     let invalid = || {
         format!(
-            "{} is no key: keys look like ctrl-k, alt-1, alt-up, shift-tab, shift-g, page-up, f1, enter, esc \
-             or space",
+            "invalid key {}: expected a key such as ctrl-k, alt-1, alt-up, shift-tab, shift-g, page-up, f1, enter, esc or space",
             quote(text)
         )
     };
@@ -119,7 +118,7 @@ pub fn parse_key(text: &str) -> Result<Chord, String> {
         let shifted = if modifiers == KeyModifiers::SHIFT { upper(c) } else { None };
         // Terminals never report `shift-1`; they send a layout-dependent symbol instead.
         if modifiers.contains(KeyModifiers::SHIFT) && upper(c).is_none() {
-            return Err(format!("{}: write the character that Shift makes of this key", quote(text)));
+            return Err(format!("invalid key {}: use the shifted character instead of shift-", quote(text)));
         }
         return Ok(normalize(KeyCode::Char(shifted.unwrap_or(c)), modifiers));
     }

@@ -35,7 +35,7 @@ pub struct HelpLine {
 
 impl Default for Keymap {
     fn default() -> Self {
-        Keymap::with_overrides(&BTreeMap::new()).expect("the usual keys are right, as a test shows")
+        Keymap::with_overrides(&BTreeMap::new()).expect("the default bindings are valid")
     }
 }
 
@@ -48,8 +48,8 @@ impl Keymap {
         for action in overrides.keys() {
             if !BINDINGS.iter().any(|binding| binding.name == action) {
                 let message = match closest_match(action, BINDINGS.iter().map(|binding| binding.name)) {
-                    Some(suggestion) => format!("there is no such action; is {suggestion} meant?"),
-                    None => "there is no such action; F1 in the terminal lists them".to_owned(),
+                    Some(suggestion) => format!("unknown action; did you mean {suggestion}?"),
+                    None => "unknown action; see the terminal guide for the list".to_owned(),
                 };
                 return Err(KeymapError { action: action.clone(), message });
             }
@@ -64,7 +64,7 @@ impl Keymap {
                     let (reported, conflicting) =
                         if overrides.contains_key(binding.name) { (binding, other) } else { (other, binding) };
                     let message = format!(
-                        "{} is a key of {} as well; give one of the two another",
+                        "{} is already bound to {}",
                         format_key(*conflict),
                         conflicting.name
                     );
@@ -140,7 +140,7 @@ fn resolve_chords(binding: &Binding, configured: Option<&Vec<String>>) -> Result
         let chord = parse_key(key).map_err(error)?;
         let is_character = matches!(chord.0, KeyCode::Char(_)) && (chord.1 - KeyModifiers::SHIFT).is_empty();
         if is_character && binding.context.accepts_text() {
-            let message = format!("{} could no longer be typed; add ctrl- or alt-", quote(key));
+            let message = format!("cannot bind {}, which is needed for typing; add ctrl- or alt-", quote(key));
             return Err(error(message));
         }
         if !chords.contains(&chord) {

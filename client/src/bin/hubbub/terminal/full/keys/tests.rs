@@ -27,7 +27,7 @@ fn rebind(overrides: &str) -> Result<Keymap, String> {
 fn default_bindings_are_valid() {
     let names: HashSet<_> = BINDINGS.iter().map(|row| row.name).collect();
     let actions: HashSet<_> = BINDINGS.iter().map(|row| row.action).collect();
-    assert_eq!((names.len(), actions.len()), (BINDINGS.len(), BINDINGS.len()), "one row an action");
+    assert_eq!((names.len(), actions.len()), (BINDINGS.len(), BINDINGS.len()), "names and actions must be unique");
     assert!(Keymap::with_overrides(&BTreeMap::new()).is_ok());
     for row in BINDINGS {
         assert!(
@@ -36,7 +36,7 @@ fn default_bindings_are_valid() {
         );
         assert!(!row.keys.is_empty() && !row.about.is_empty() && !row.about.ends_with('.'), "{row:?}");
         for key in row.keys {
-            assert_eq!(format_key(parse_key(key).unwrap()), *key, "written as it is shown");
+            assert_eq!(format_key(parse_key(key).unwrap()), *key, "default keys must be in canonical form");
             let (code, modifiers) = parse_key(key).unwrap();
             assert_eq!(Keymap::default().find(row.context, &event(code, modifiers)), Some(row.action), "{key}");
             // The default keys must also be valid as overrides.
@@ -79,9 +79,9 @@ fn keys_are_parsed_and_formatted() {
     for text in
         ["", "ctrl", "ctrl-", "hyper-k", "ctrl-ctrl-k", "kk", "f0", "f25", "f01", "f+1", "ctrl+k", "^K"]
     {
-        assert!(parse_key(text).unwrap_err().contains("keys look like ctrl-k, alt-1"), "{text}");
+        assert!(parse_key(text).unwrap_err().contains("expected a key such as ctrl-k, alt-1"), "{text}");
     }
-    assert!(parse_key("shift-1").unwrap_err().contains("the character that Shift makes"));
+    assert!(parse_key("shift-1").unwrap_err().contains("use the shifted character"));
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn equivalent_key_events_map_to_same_action() {
     key.kind = KeyEventKind::Repeat;
     assert_eq!(keymap.find(KeyContext::Typing, &key), Some(KeyAction::Send));
     key.kind = KeyEventKind::Release;
-    assert_eq!(keymap.find(KeyContext::Typing, &key), None, "a key that is let go");
+    assert_eq!(keymap.find(KeyContext::Typing, &key), None, "key releases are ignored");
 }
 
 #[test]
@@ -143,21 +143,20 @@ fn actions_can_be_rebound_and_unbound() {
 #[test]
 fn invalid_overrides_produce_helpful_errors() {
     for (overrides, expected) in [
-        ("swicher = ctrl-k", "swicher: there is no such action; is switcher meant?"),
-        ("zzz = ctrl-k", "zzz: there is no such action; F1 in the terminal lists them"),
-        ("undo = ctrl+z", "undo: \"ctrl+z\" is no key: keys look like ctrl-k"),
-        ("undo = ctrl-w", "undo: ctrl-w is a key of delete-word as well"),
-        ("delete-word = ctrl-_", "delete-word: ctrl-/"),
-        ("undo = ctrl-z", "undo: ctrl-z is a key of suspend as well"),
-        ("help = esc", "help: esc is a key of cancel as well"),
-        ("help = x", "help: \"x\" could no longer be typed; add ctrl- or alt-"),
-        ("list-up = X", "list-up: \"X\" could no longer be typed"),
-        ("send = space", "send: \"space\" could no longer be typed"),
-        ("copy-up = y", "copy-up: y is a key of copy-take as well"),
+        ("swicher = ctrl-k", "swicher: unknown action; did you mean switcher?"),
+        ("zzz = ctrl-k", "zzz: unknown action; see the terminal guide for the list"),
+        ("undo = ctrl+z", "undo: invalid key \"ctrl+z\": expected a key such as ctrl-k"),
+        ("undo = ctrl-w", "undo: ctrl-w is already bound to delete-word"),
+        ("delete-word = ctrl-_", "delete-word: ctrl-_ is already bound to undo"),
+        ("undo = ctrl-z", "undo: ctrl-z is already bound to suspend"),
+        ("help = esc", "help: esc is already bound to cancel"),
+        ("help = x", "help: cannot bind \"x\", which is needed for typing; add ctrl- or alt-"),
+        ("list-up = X", "list-up: cannot bind \"X\", which is needed for typing"),
+        ("send = space", "send: cannot bind \"space\", which is needed for typing"),
+        ("copy-up = y", "copy-up: y is already bound to copy-take"),
     ] {
         let error = rebind(overrides).unwrap_err();
-        let expected = expected.replace("ctrl-/", "ctrl-_ is a key of undo as well");
-        assert!(error.starts_with(&expected), "{overrides}: {error}");
+        assert!(error.starts_with(expected), "{overrides}: {error}");
     }
 }
 
@@ -188,7 +187,7 @@ proptest! {
         if let Ok(chord) = parse_key(&text) {
             prop_assert_eq!(parse_key(&format_key(chord)), Ok(chord));
             prop_assert_eq!(parse_key(&pretty_key(chord)), Ok(chord));
-            prop_assert_eq!(normalize(chord.0, chord.1), chord, "the normal form is its own");
+            prop_assert_eq!(normalize(chord.0, chord.1), chord, "normalization is idempotent");
         }
     }
 

@@ -43,8 +43,8 @@ pub fn draw_status(app: &App, buffer: &mut Buffer, area: Rect) {
 }
 
 fn copy_mode_hint(marked: bool) -> String {
-    let mark = if marked { "Space unmarks" } else { "Space marks the other end" };
-    format!(" copy: arrows move, {mark}, Enter copies, Esc leaves")
+    let mark = if marked { "Space cancels the range" } else { "Space starts a range" };
+    format!(" copy: arrows move, {mark}, Enter copies, Esc exits")
 }
 
 /// Returns the default status: user, server, latency, connection state and cluster size.
@@ -61,7 +61,7 @@ fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
     match app.connection.lost_at {
         Some(since) => {
             let seconds = (app.now() - since).max(0) / 1_000;
-            segments.push((format!(" · no connection for {seconds} s, trying again"), app.theme.status_warning));
+            segments.push((format!(" · offline for {seconds} s, reconnecting"), app.theme.status_warning));
         }
         None => {
             if let Some(micros) = app.connection.latency_us {
@@ -71,7 +71,7 @@ fn connection_summary(app: &App, columns: usize) -> Vec<Segment> {
             let wait_secs = app.connection.ping_pending_since.map_or(0, |since| (app.now() - since) / 1_000);
             segments.push(match wait_secs {
                 ..2 => (" · connected".to_owned(), plain),
-                n => (format!(" · no answer for {n} s"), app.theme.status_warning),
+                n => (format!(" · no response for {n} s"), app.theme.status_warning),
             });
         }
     }
@@ -123,8 +123,8 @@ pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Posi
         let hint = match (search.text.is_empty(), search.match_id, search.exhausted) {
             (true, ..) => "",
             (false, None, true) => "  not found",
-            (false, Some(_), true) => "  no more; Esc leaves",
-            _ => "  Enter finds older, Down newer, Esc leaves",
+            (false, Some(_), true) => "  no more matches; Esc to close",
+            _ => "  Enter for older, Down for newer, Esc to close",
         };
         let text = sanitize_line(&search.text).into_owned();
         let end = area.x.saturating_add(u16::try_from(8 + width(&text)).unwrap_or(0));
@@ -137,9 +137,9 @@ pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Posi
         return Some(Position::new(end.min(area.right() - 1), area.y));
     }
     if let Mode::Password(login) = &app.mode {
-        let prompt = format!("password of {}: ", sanitize_line(&login.name));
+        let prompt = format!("password for {}: ", sanitize_line(&login.name));
         let end = area.x.saturating_add(u16::try_from(width(&prompt)).unwrap_or(0));
-        let hint = "not shown; Enter logs in, Esc leaves".to_owned();
+        let hint = "hidden; Enter to log in, Esc to cancel".to_owned();
         draw_segments(&[(prompt, app.theme.text), (hint, app.theme.dim)], buffer, (area.x, area.y), area.right());
         return Some(Position::new(end.min(area.right() - 1), area.y));
     }

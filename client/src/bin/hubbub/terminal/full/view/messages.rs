@@ -15,14 +15,14 @@ pub fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
     }
     let conversation = app.active();
     let about = match &conversation.kind {
-        ConversationKind::Hub => format!("what the hub says; you are {} on {}", app.identity.server, app.identity.name),
+        ConversationKind::Hub => format!("notices from the hub; connected to {} as {}", app.identity.server, app.identity.name),
         ConversationKind::Direct(_) => match &conversation.server {
-            Some(server) => format!("a conversation with one person, on {server}"),
-            None => "a conversation with one person".to_owned(),
+            Some(server) => format!("direct messages (on {server})"),
+            None => "direct messages".to_owned(),
         },
-        ConversationKind::Anonymous => "everybody who writes to you without a name, such as scripts".to_owned(),
+        ConversationKind::Anonymous => "direct messages from unnamed clients, such as scripts".to_owned(),
         ConversationKind::Channel(pattern) if pattern.to_channel().is_none() => {
-            "all channels that match; each message shows its own".to_owned()
+            "all channels that match this pattern".to_owned()
         }
         ConversationKind::Channel(_) => conversation.topic.clone(),
     };

@@ -39,7 +39,7 @@ pub fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> Option<P
             None
         }
         Mode::Switcher(picker) => draw_picker(app, buffer, area, bottom, "go to: ", picker),
-        Mode::HistorySearch(picker) => draw_picker(app, buffer, area, bottom, "typed before: ", picker),
+        Mode::HistorySearch(picker) => draw_picker(app, buffer, area, bottom, "history: ", picker),
         Mode::Help(top) => {
             draw_help(app, buffer, area, *top);
             None
@@ -63,10 +63,7 @@ fn draw_picker(
     let rows = picker.rows(height);
     let rows: Vec<_> = rows.map(|(_, text, selected)| (vec![sanitize_line(text).into_owned()], selected)).collect();
     let query = format!("{title}{}", sanitize_line(picker.query()));
-    let count = match picker.is_empty() {
-        true => "  no match".to_owned(),
-        false => format!("  {}", picker.len()),
-    };
+    let count = if picker.is_empty() { "  no match".to_owned() } else { format!("  {}", picker.len()) };
     let popup = draw_list(app, buffer, area, bottom, &format!("{query}{count}"), &rows)?;
     let x = popup.x.saturating_add(u16::try_from(1 + width(&query)).unwrap_or(0));
     Some(Position::new(x.min(popup.right().saturating_sub(1)), popup.y))
@@ -176,7 +173,7 @@ fn draw_help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
     let popup = centered(area, columns, u16::try_from(rows.len() + 1).unwrap_or(u16::MAX));
     clear(buffer, popup, app.theme.popup);
     let title = fit(
-        " Keys: arrows and PageDown move, Esc closes; /help lists the commands",
+        " Keys: arrows and PageDown scroll, Esc closes; /help lists the commands",
         usize::from(popup.width),
     );
     draw_segments(&[(title, app.theme.popup_selected)], buffer, (popup.x, popup.y), popup.right());
@@ -196,7 +193,7 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &SendC
     if confirm.line_count > preview.len() {
         rows.push(format!("   … {} more", confirm.line_count - preview.len()));
     }
-    rows.push(" Enter or y sends, Esc or n goes back to the text".to_owned());
+    rows.push(" Enter or y to send, Esc or n to keep editing".to_owned());
     let popup = centered(area, 60, u16::try_from(rows.len()).unwrap_or(1));
     clear(buffer, popup, app.theme.popup);
     draw_border(app, buffer, popup.x, popup);

@@ -82,8 +82,8 @@ pub fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     let count = match members.len() {
         // A joined channel has at least one member, so the list has not been loaded yet.
         0 => String::new(),
-        1 => " 1 person".to_owned(),
-        n => format!(" {n} people"),
+        1 => " 1 member".to_owned(),
+        n => format!(" {n} members"),
     };
     let mut rows = vec![vec![(fit(&count, columns), app.theme.dim)]];
     for member in members.iter().take(height.saturating_sub(1)) {

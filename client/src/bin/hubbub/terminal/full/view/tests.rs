@@ -45,7 +45,7 @@ fn wide_screen_shows_both_sidebars() {
         render(&mut app, 90, 8),
         [
             " ops deploys and builds",
-            "1 (hub)          │                                                       │ 2 people",
+            "1 (hub)          │                                                       │ 2 members",
             "2 ops            │                                                       │ bob",
             "3 dev          1!│─── Thu 30 Apr 2026 ───────────────────────────────────│ eve beta",
             "                 │12:00 eve Build 512 failed, see the log of the third   │",
@@ -89,7 +89,7 @@ fn narrow_screen_hides_sidebars() {
             "12:00 eve Build 512 failed, see the log",
             "  of the third step",
             "12:00 * disconnected: gone",
-            " bob@alpha · no connection for 0 s, tryi",
+            " bob@alpha · offline for 0 s, reconnecti",
             "!",
         ]
     );
@@ -112,7 +112,7 @@ fn input_box_grows_up_to_limit() {
 fn popups_render_at_any_size() {
     let mut app = sample_app();
     for (keys, expected) in
-        [("f1", "Keys:"), ("ctrl-k", "go to:"), ("ctrl-r", "typed before:"), ("ctrl-f", "search:")]
+        [("f1", "Keys:"), ("ctrl-k", "go to:"), ("ctrl-r", "history:"), ("ctrl-f", "search:")]
     {
         press(&mut app, keys);
         assert!(render(&mut app, 100, 30).iter().any(|row| row.contains(expected)), "{expected}");

@@ -145,7 +145,7 @@ fn draft_and_scroll_position_are_per_conversation() {
     press(&mut app, "alt-up");
     assert_eq!((app.active().draft.text().as_str(), app.active().scroll), ("half a sen", position));
     receive(&mut app, "ops", "eve", json!("one more"));
-    assert_eq!(app.active().scroll, position, "what arrives moves nothing");
+    assert_eq!(app.active().scroll, position, "new messages must not move the view");
     app.last_frame.messages = Rect::new(0, 0, 30, 5);
     press(&mut app, "shift-up shift-down");
     press(&mut app, "end");
@@ -167,7 +167,7 @@ fn unread_counts_reset_on_activation() {
     assert_eq!((app.active().name(), unread_counts(&app, "dev")), ("dev", (0, 0)));
     assert_eq!(app.title(), "dev · hubbub");
     press(&mut app, "alt-a");
-    assert_eq!(app.flash.as_ref().unwrap().0, "nothing is unread");
+    assert_eq!(app.flash.as_ref().unwrap().0, "no unread messages");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn skipped_messages_are_counted_until_end_is_pressed() {
     type_text(&mut app, "ab");
     press(&mut app, "home end");
     type_text(&mut app, "c");
-    assert_eq!(app.active().draft.text(), "abc", "where nothing was missed it is the end of the line");
+    assert_eq!(app.active().draft.text(), "abc", "without skipped messages, End moves to the end of the line");
 }
 
 #[test]
@@ -230,25 +230,25 @@ fn bell_rings_for_mentions_unless_watching_or_muted() {
     receive(&mut app, "dev", "eve", json!("bob!"));
     assert!(rings(&mut app));
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
-    assert!(!rings(&mut app), "it rang just now");
+    assert!(!rings(&mut app), "the bell is rate-limited");
     advance(&mut app, 2_000);
     receive_direct(&mut app, "eve", "beta-1234ab", "psst");
     assert!(rings(&mut app));
     advance(&mut app, 2_000);
     type_text(&mut app, "x");
     receive(&mut app, "ops", "eve", json!("bob, here"));
-    assert!(!rings(&mut app), "it is being looked at");
+    assert!(!rings(&mut app), "the user is watching");
     app.set_focused(false);
     receive(&mut app, "ops", "eve", json!("bob, are you there?"));
-    assert!(rings(&mut app), "nobody looks");
+    assert!(rings(&mut app), "the terminal is not focused");
     assert_eq!(unread_counts(&app, "ops"), (1, 1));
     app.set_focused(true);
     assert_eq!(unread_counts(&app, "ops"), (0, 0));
     advance(&mut app, 2_000);
     press(&mut app, "alt-3 alt-m alt-2");
     receive(&mut app, "dev", "eve", json!("bob!"));
-    assert!(!rings(&mut app), "dev is silent");
-    assert_eq!((unread_counts(&app, "dev"), app.title().as_str()), ((1, 1), "(2) ops · hubbub"), "eve's two count");
+    assert!(!rings(&mut app), "dev is muted");
+    assert_eq!((unread_counts(&app, "dev"), app.title().as_str()), ((1, 1), "(2) ops · hubbub"), "only the two direct messages count");
 
     let mut all = new_app("bell = \"all\"");
     join(&mut all, &["ops"]);
@@ -274,7 +274,7 @@ fn notification_shows_metadata_and_rings_by_priority() {
         assert_eq!(rings(&mut app, json!({ "priority": priority })), rang, "{priority}");
     }
     assert_eq!(unread_counts(&app, "dev"), (4, 2));
-    assert!(rings(&mut app, json!({"title": "Bob's db1"})), "a title can mention somebody");
+    assert!(rings(&mut app, json!({"title": "Bob's db1"})), "a title can contain a mention");
     let file = json!({"name": "df.txt", "url": "https://hub/file/1"}).to_string();
     receive_notification(
         &mut app,
@@ -296,7 +296,7 @@ fn disconnect_and_missed_messages_are_reported() {
     app.handle_incoming(Incoming::Event(Event::Disconnected { reason: "it went away".into() }));
     app.take_effects();
     advance(&mut app, 2_500);
-    assert_eq!((app.connection.lost_at, app.take_effects()), (Some(NOON), vec![]), "nobody is asked meanwhile");
+    assert_eq!((app.connection.lost_at, app.take_effects()), (Some(NOON), vec![]), "no queries while disconnected");
     app.handle_incoming(Incoming::Gap(Gap { channel: "ops".into(), origin: "beta-0000bb".into(), missed: 2 }));
     receive_with_seq(&mut app, "ops", "eve", "beta-0000bb", 4, json!("four"));
     app.handle_incoming(Incoming::Event(Event::Reconnected {
@@ -317,7 +317,7 @@ fn disconnect_and_missed_messages_are_reported() {
     );
     assert_eq!(app.active().draft.text(), "half");
     app.activate_target(&Target::User("eve".into()));
-    assert_eq!(entry_texts(&app)[1], "* no connection for 2.5 s, what was written is lost");
+    assert_eq!(entry_texts(&app)[1], "* offline for 2.5 s; messages sent meanwhile were lost");
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn exact_channel_takes_precedence_over_pattern() {
     assert!(matches!(&entry.kind, EntryKind::Message(message) if message.channel.as_deref() == Some("ops.web")));
     type_text(&mut app, "hi");
     press(&mut app, "enter");
-    assert_eq!(submitted_lines(&mut app), [("hi".into(), None)], "a pattern cannot be talked to");
+    assert_eq!(submitted_lines(&mut app), [("hi".into(), None)], "a pattern is not a valid target");
     type_text(&mut app, "/part");
     press(&mut app, "enter");
     assert_eq!(submitted_lines(&mut app)[0].0, "/part ops.>");
@@ -373,7 +373,7 @@ fn saved_state_restores_conversations() {
     restored.restore(&saved);
     restored.activate_initial(&[saved.active.clone().unwrap()]);
     assert_eq!(names(&restored), ["(hub)", "ops", "dev", "eve"]);
-    assert_eq!(restored.conversations[3].target(), user("eve@beta"), "the one on that server");
+    assert_eq!(restored.conversations[3].target(), user("eve@beta"), "the server is restored too");
     assert_eq!((restored.active().name(), restored.active().muted), ("dev", true));
     assert!(matches!(restored.active().kind, ConversationKind::Channel(_)));
 }

@@ -12,17 +12,17 @@ fn direct_conversation_follows_user_across_servers() {
     press(&mut app, "alt-a");
     type_text(&mut app, "yes?");
     press(&mut app, "enter");
-    assert_eq!(submitted_lines(&mut app), [("yes?".into(), user("eve@beta"))], "answered where she wrote from");
+    assert_eq!(submitted_lines(&mut app), [("yes?".into(), user("eve@beta"))], "the reply goes to the sender's server");
     let sent_direct = Some(("eve@beta".into(), "yes?".into()));
     let source = app.active().kind.clone();
     app.handle_line_result(&source, "yes?", LineResult { sent_direct, ..LineResult::default() });
     set_live_servers(&mut app, &["alpha", "gamma"]);
     receive_direct(&mut app, "eve", "gamma-5678cd", "I moved");
-    assert_eq!(entry_texts(&app), ["eve: psst", "bob: yes?", "* eve writes from gamma now", "eve: I moved"]);
+    assert_eq!(entry_texts(&app), ["eve: psst", "bob: yes?", "* eve is now on gamma", "eve: I moved"]);
     assert_eq!(app.active().target(), user("eve@gamma"));
     type_text(&mut app, "/msg eve hi");
     press(&mut app, "enter");
-    assert_eq!(submitted_lines(&mut app)[0].0, "/msg eve@gamma hi", "the one whom one talks to");
+    assert_eq!(submitted_lines(&mut app)[0].0, "/msg eve@gamma hi", "the conversation's server is added");
     app.close_direct("eve");
     assert_eq!(names(&app), ["(hub)", "ops", "dev"]);
 }
@@ -60,7 +60,7 @@ fn anonymous_senders_share_one_saved_conversation() {
     assert_eq!(entry_texts(&app), all);
     type_text(&mut app, "thanks");
     press(&mut app, "enter");
-    assert_eq!(submitted_lines(&mut app), [], "nobody in particular is meant");
+    assert_eq!(submitted_lines(&mut app), [], "there is no single recipient");
     assert_eq!(app.active().draft.text(), "thanks");
     assert!(app.flash.as_ref().unwrap().0.contains("/msg NAME TEXT"));
 
@@ -96,7 +96,7 @@ fn message_to_disconnected_user_fails_without_redirect() {
     app.handle_line_result(&source, "still there?", LineResult { failures, ..LineResult::default() });
     assert_eq!(submitted_lines(&mut app), []);
     assert_eq!(entry_texts(&app)[1..], ["! no-such-client: nobody is called eve@beta; not sent: still there?"]);
-    assert_eq!(app.active().draft.text(), "still there?", "nothing that was typed is lost");
+    assert_eq!(app.active().draft.text(), "still there?", "the draft is restored");
     // A bare name is resolved again.
     app.activate_target(&Target::User("eve".into()));
     assert!(app.take_effects().contains(&Effect::Query(Query::UserServer("eve".into()))));
@@ -117,14 +117,14 @@ fn flood_of_senders_does_not_evict_pinned_conversation() {
     assert_eq!(app.conversations.len(), 3 + 500);
     let boss = app.find_direct("boss@beta").unwrap();
     assert_eq!(app.conversations[boss].draft.text(), "half a sen");
-    assert!(app.conversations[0].mentions >= 100, "the others are among the hub's words");
-    assert_eq!(app.saved_state().users, ["boss@beta"], "the next session knows whom one has talked to");
+    assert!(app.conversations[0].mentions >= 100, "the overflow goes to the hub conversation");
+    assert_eq!(app.saved_state().users, ["boss@beta"], "only pinned conversations are saved");
 }
 
 #[test]
 fn total_scrollback_size_is_bounded() {
     let mut app = app_in_ops();
-    receive(&mut app, "ops", "eve", json!("what one looks at stays"));
+    receive(&mut app, "ops", "eve", json!("not evicted"));
     let text = "x".repeat(1 << 20);
     for n in 0..600 {
         receive_direct(&mut app, &format!("p{n}"), "beta-1234ab", &text);
@@ -135,5 +135,5 @@ fn total_scrollback_size_is_bounded() {
     app.tick();
     let total_bytes: usize = app.conversations.iter().map(|c| c.scrollback.bytes()).sum();
     assert!(total_bytes <= 128 << 20 && app.conversations.len() <= 3 + 500, "{total_bytes} {}", app.conversations.len());
-    assert_eq!(entry_texts(&app), ["eve: what one looks at stays"]);
+    assert_eq!(entry_texts(&app), ["eve: not evicted"]);
 }

@@ -27,7 +27,7 @@ fn long_paste_requires_confirmation() {
     assert_eq!(submitted_lines(&mut app), [("one\ntwo\nthree".into(), channel("ops"))]);
     app.handle_paste("1\n2\n3\n4\n5\n6");
     press(&mut app, "enter");
-    let Mode::Confirm(confirm) = &app.mode else { panic!("it is asked first") };
+    let Mode::Confirm(confirm) = &app.mode else { panic!("expected a confirmation") };
     assert_eq!(confirm.line_count, 6);
     press(&mut app, "esc");
     assert_eq!((submitted_lines(&mut app), app.active().draft.lines().len()), (vec![], 6));
@@ -42,12 +42,12 @@ fn double_ctrl_c_quits() {
     let mut app = app_in_ops();
     type_text(&mut app, "not to be sent");
     press(&mut app, "ctrl-c");
-    assert_eq!(app.flash.as_ref().unwrap().0, "Ctrl-C again quits");
+    assert_eq!(app.flash.as_ref().unwrap().0, "press Ctrl-C again to quit");
     assert!(app.active().draft.is_empty() && !app.take_effects().contains(&Effect::Quit));
     press(&mut app, "up");
-    assert_eq!(app.active().draft.text(), "not to be sent", "it can be had back");
+    assert_eq!(app.active().draft.text(), "not to be sent", "the cleared draft can be recalled");
     press(&mut app, "ctrl-c");
-    assert!(!app.take_effects().contains(&Effect::Quit), "something else was pressed between");
+    assert!(!app.take_effects().contains(&Effect::Quit), "another key resets the double press");
     press(&mut app, "ctrl-c");
     assert!(app.take_effects().contains(&Effect::Quit));
 }
@@ -77,8 +77,8 @@ fn switcher_selects_conversation_by_fuzzy_match() {
     join(&mut app, &["ops.deploy", "ops.db", "dev"]);
     receive(&mut app, "dev", "eve", json!("bob?"));
     press(&mut app, "ctrl-k");
-    let Mode::Switcher(picker) = &app.mode else { panic!("a choice") };
-    assert_eq!(picker.selected_item(), Some("dev"), "whoever names one comes first");
+    let Mode::Switcher(picker) = &app.mode else { panic!("expected the switcher") };
+    assert_eq!(picker.selected_item(), Some("dev"), "conversations with mentions come first");
     type_text(&mut app, "odb");
     press(&mut app, "enter");
     assert_eq!(app.active().name(), "ops.db");
@@ -94,9 +94,9 @@ fn tab_completes_and_fetches_names() {
     type_text(&mut app, "/query e");
     press(&mut app, "tab");
     assert!(app.take_effects().contains(&Effect::Query(Query::Clients)));
-    assert_eq!(app.active().draft.text(), "/query e", "nobody is known yet");
+    assert_eq!(app.active().draft.text(), "/query e", "no names are cached yet");
     app.handle_query_result(QueryResult::Clients(vec!["eve".into(), "bob".into(), "erin".into()]));
-    assert_eq!(app.active().draft.text(), "/query eve ", "the key was pressed for this");
+    assert_eq!(app.active().draft.text(), "/query eve ", "the pending completion is applied");
     press(&mut app, "tab");
     assert_eq!(app.active().draft.text(), "/query erin ");
     press(&mut app, "esc");
@@ -127,8 +127,8 @@ fn unsent_line_is_restored_to_draft() {
     app.active_mut().draft.take();
     let failures = vec!["publish took longer than 5s".to_owned()];
     app.handle_line_result(&source, "perhaps", LineResult { failures, in_doubt: true, ..LineResult::default() });
-    assert!(app.active().draft.is_empty(), "one more Enter would say it twice");
-    assert!(entry_texts(&app)[1].ends_with("it may or may not have been sent: perhaps"));
+    assert!(app.active().draft.is_empty(), "restoring the draft could send a duplicate");
+    assert!(entry_texts(&app)[1].ends_with("may not have been sent: perhaps"));
     press(&mut app, "up");
     assert_eq!(app.active().draft.text(), "perhaps");
 }
@@ -223,7 +223,7 @@ fn late_join_does_not_interrupt_typing() {
     assert_eq!(app.active().name(), "ops");
     press(&mut app, "ctrl-u alt-1");
     app.switch_after_command(&source, channel("dev").as_ref(), Some(2));
-    assert_eq!((app.active().name(), app.flash.as_ref().unwrap().0.as_str()), ("(hub)", "dev is joined"));
+    assert_eq!((app.active().name(), app.flash.as_ref().unwrap().0.as_str()), ("(hub)", "joined dev"));
     press(&mut app, "alt-2");
     app.switch_after_command(&source, channel("dev").as_ref(), None);
     assert_eq!(app.active().name(), "dev");
@@ -242,7 +242,7 @@ fn copy_mode_anchors_view_and_restores_mouse_capture() {
     }
     press(&mut app, "enter");
     let effects = app.take_effects();
-    assert!(!effects.iter().any(|effect| matches!(effect, Effect::Copy(_))), "it is gone: {effects:?}");
+    assert!(!effects.iter().any(|effect| matches!(effect, Effect::Copy(_))), "the selection was evicted: {effects:?}");
     assert!(effects.contains(&Effect::CaptureMouse(true)));
     press(&mut app, "alt-c alt-3");
     app.take_effects();
@@ -260,7 +260,7 @@ fn local_commands_update_state() {
     app.run_local(LocalOp::Go, "2");
     assert_eq!(app.active().name(), "ops");
     app.run_local(LocalOp::Go, "nowhere");
-    assert!(entry_texts(&app)[1].starts_with("! there is no conversation nowhere"));
+    assert!(entry_texts(&app)[1].starts_with("! no conversation named nowhere"));
     app.run_local(LocalOp::Mute, "dev");
     assert!(app.conversations[2].muted);
     app.run_local(LocalOp::Search, "needle");
@@ -285,5 +285,5 @@ fn disconnect_cancels_pending_queries() {
     // A response that was already in flight is still applied.
     app.handle_query_result(QueryResult::Clients(vec!["eve".into()]));
     assert_eq!(app.active().draft.text(), "/query eve ");
-    assert!(matches!(app.mode, Mode::Typing), "one candidate is no choice");
+    assert!(matches!(app.mode, Mode::Typing), "a single candidate opens no popup");
 }
