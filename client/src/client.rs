@@ -87,13 +87,16 @@ impl Client {
 
     pub(crate) async fn open(options: Options) -> Result<Client, Error> {
         let connection = keeper::connect(&options).await?;
+
         let mut session = Session::new(connection.hello.clone(), options.name.is_some(), options.echo);
         session.login = options.login.clone();
         session.resends_publishes = options.reconnect;
         let send_buffer = SendBuffer::new(options.reconnect);
+
         let key_prefix = format!("{:x}-", Uuid::now_v7().as_u64_pair().1);
         let session = Mutex::new(session);
         let shared = Arc::new(Shared { options, send_buffer, session, key_prefix, key_counters: Mutex::default() });
+
         keeper::attach(&shared, &connection, true);
         let task = rt::spawn(keeper::run(shared.clone(), connection));
         Ok(Client { handle: Arc::new(Handle { shared, task: Mutex::new(Some(task)) }) })
@@ -215,6 +218,7 @@ impl Client {
         if let Some(alternative) = alternative {
             return Err(Error::BadArgument(format!("{op} has its own method: use {alternative}")));
         }
+
         let reply = self.call_raw(op, Line::with_args(op, args)?).await?;
         if known_op == Some(Op::Name) {
             let NameReply { name } = parse_reply(op, &reply)?;
@@ -256,6 +260,7 @@ impl Client {
         let sent = send_buffer.unacked_sent();
         self.ping().await?;
         self.wait_for_retries().await?;
+
         if let Some(reason) = send_buffer.confirm(sent) {
             return Err(Error::disconnected(format!("messages may have been lost: {reason}")));
         }
@@ -369,6 +374,7 @@ impl Client {
         if patterns.is_empty() {
             return Err(Error::BadArgument("at least one channel is required to subscribe".into()));
         }
+
         let options = &self.handle.shared.options;
         let (sender, receiver) = queue(options.queue_capacity, options.queue_bytes);
         let (id, line) = self.session(|session| {
@@ -386,11 +392,13 @@ impl Client {
                     "this client is already subscribed to {pattern}, {detail}"
                 )));
             }
+
             let id = session.next_id();
             let line = Line::subscribe(&patterns, membership.as_ref(), since);
             session.router.add(id, patterns, membership, since, sender);
             Ok((id, line))
         })?;
+
         // Created before sending, so that an error or cancellation drops it and unsubscribes.
         let mut subscription = Subscription { client: self.clone(), id, start: None, receiver };
         let timeout = options.command_timeout;
@@ -470,6 +478,7 @@ impl Client {
         if !self.session(|session| session.serve(service, description, sender)) {
             return Err(Error::BadArgument(format!("this client already offers {service}")));
         }
+
         // Created before sending, so that an error or cancellation drops it and unregisters the
         // service.
         let requests = Requests { client: self.clone(), service: service.to_owned(), receiver };
@@ -512,11 +521,13 @@ impl Client {
         } else {
             Err(Error::disconnected("not connected"))
         };
+
         shared.send_buffer.close("closed by this client");
         let task = self.handle.task.lock().take();
         if let Some(task) = task {
             task.await;
         }
+
         match result {
             Ok(_) | Err(Error::Disconnected { .. }) => Ok(()),
             Err(error) => Err(error),
@@ -545,6 +556,7 @@ impl Client {
         let line = Arc::new(line.finish(Some(id)));
         self.check_length(&line)?;
         check_id_parses(&line, id)?;
+
         let (sender, receiver) = oneshot::channel();
         let mut waiter = Some((sender, kind));
         let _guard = PendingGuard { shared, id };

@@ -149,6 +149,7 @@ impl Connection {
                 disconnect = lingering => disconnect,
             }
         };
+
         // Shut down and drain before dropping the socket: dropping it with unread input resets the
         // connection, and the hub could lose data.
         self.stream.shutdown();
@@ -198,9 +199,11 @@ async fn handshake(
         heartbeat: options.heartbeat,
         ordered: options.reconnect,
     };
+
     let hello = line::hello(identity, agent, hello_options, follow_redirects);
     stream.write_all(&hello).await.map_err(connect_error)?;
     stream.flush().await.map_err(connect_error)?;
+
     let mut rejection = None;
     loop {
         while let Some(range) = lines.next() {
@@ -338,6 +341,7 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
         }
         Adoption { adopts_all: effects.unacked_storage_error.is_some(), released_bytes: effects.released_bytes }
     });
+
     if effects.needs_retry {
         shared.send_buffer.retry_needed.notify(1);
     }
@@ -347,6 +351,7 @@ fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect>
     if let Some(count) = effects.checkpoint {
         shared.send_buffer.on_checkpoint(count);
     }
+
     if needs_login {
         return Some("the hub now requires a login".to_owned().into());
     }

@@ -35,8 +35,10 @@ async fn connect_with_redirect(addr: &str, identity: Identity<'_>, options: &Opt
         Err(failure) if options.follow_redirects && !failure.alternate_servers.is_empty() => failure,
         Err(failure) => return Err(failure.error),
     };
+
     log::debug!("{addr} redirected the client to {}: {}", redirect.alternate_servers.join(", "), redirect.error);
     rt::sleep(Duration::from_millis(redirect.retry_ms).min(round.timeout)).await;
+
     let mut targets: Vec<&str> = redirect.alternate_servers.iter().map(String::as_str).collect();
     targets.retain(|other| *other != addr);
     targets.push(addr);
@@ -83,6 +85,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
         if start.elapsed() > shared.options.backoff.max {
             rounds = 0;
         }
+
         log::debug!("connection to {addr} ended: {}", disconnect.reason);
         shared.send_buffer.detach(&disconnect.reason);
         let is_closing = {
@@ -90,6 +93,7 @@ pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
             session.on_disconnected(&disconnect.reason);
             session.is_closing
         };
+
         let next = if is_closing || !shared.options.reconnect || shared.send_buffer.is_closed() {
             shared.send_buffer.close(&disconnect.reason);
             Err(disconnect.revocation)
@@ -130,6 +134,7 @@ async fn reconnect(
         disconnect.retry_ms,
         *rounds,
     );
+
     let connecting = async {
         loop {
             let round = schedule.next(fastrand::f64());
@@ -156,6 +161,7 @@ async fn reconnect(
         }
     }
     .fuse();
+
     let closed = shared.send_buffer.closed().fuse();
     pin_mut!(connecting, closed);
     select_biased! {

@@ -166,6 +166,7 @@ impl SendBuffer {
                 Gate::Open => {}
                 _ => return None,
             }
+
             on_append(state.unacked_sent);
             let was_empty = state.bytes.is_empty();
             state.bytes.extend_from_slice(line);
@@ -181,6 +182,7 @@ impl SendBuffer {
             }
             Some(Ok(()))
         };
+
         loop {
             if let Some(result) = try_append() {
                 return result;

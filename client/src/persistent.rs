@@ -187,6 +187,7 @@ impl Options {
                 "invalid module prefix {module_prefix}: expected a module path and a letter, such as {MODULES}"
             )));
         }
+
         let timeout = self.connect_timeout;
         let opening = async {
             let connected = rt::connect(&self.addr).await;
@@ -202,6 +203,7 @@ impl Options {
         let opened = rt::timeout(timeout, opening).await;
         let timed_out = || ClientError::Timeout { operation: format!("connecting to {}", self.addr), after: timeout };
         let (framed, opened) = opened.unwrap_or_else(|| Err(timed_out().into()))?;
+
         let shared = Arc::new(Shared {
             last_used: parking_lot::Mutex::new(Instant::now()),
             framed: Mutex::new(framed),

@@ -162,6 +162,7 @@ impl<T: QueueItem + Unpin> Stream for Receiver<T> {
         if let Some(item) = self.batch.pop_front() {
             return Poll::Ready(Some(item));
         }
+
         let this = &mut *self;
         let mut state = this.queue.state.lock();
         let mut batch_bytes = 0;
@@ -174,6 +175,7 @@ impl<T: QueueItem + Unpin> Stream for Receiver<T> {
         if let Some(waker) = state.producer_waker.take() {
             waker.wake();
         }
+
         match this.batch.pop_front() {
             Some(item) => Poll::Ready(Some(item)),
             None if state.ended => Poll::Ready(None),

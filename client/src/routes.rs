@@ -233,6 +233,7 @@ impl Router {
             self.deliver_job(message);
             return None;
         }
+
         if self.counters >= self.max_counters {
             self.prune_counters();
         }
@@ -241,6 +242,7 @@ impl Router {
             self.live_cursor = Some(Cursor::advance(self.live_cursor, id));
         }
         self.replayed_count += u64::from(replay_target.is_some() || self.is_restoring);
+
         if !self.channels.contains_key(message.channel.as_str()) {
             let mut channel = ChannelRoute::default();
             for (id, sub) in &self.subscriptions {
@@ -258,6 +260,7 @@ impl Router {
             }
             self.channels.insert(message.channel.as_str().into(), channel);
         }
+
         let channel = self.channels.get_mut(message.channel.as_str()).expect("inserted above");
         let (mut first_gap, mut last) = (None, None);
         for target in &mut channel.targets {

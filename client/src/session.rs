@@ -327,10 +327,12 @@ impl Session {
             }
             return;
         };
+
         let Ok(id) = re.get().parse::<u64>() else {
             effects.checkpoint = parse_checkpoint(re.get()).or(effects.checkpoint);
             return;
         };
+
         // An unknown ID belongs to a command that has timed out.
         let Some(mut pending) = self.pending.remove(&id) else { return };
         if let (Some(resend), Err(error)) = (&mut pending.resend, &result) {
@@ -342,6 +344,7 @@ impl Session {
                 return;
             }
         }
+
         if let Some(bytes @ 1..) = pending.resend.as_ref().map(Resend::adopted_bytes) {
             effects.released_bytes += bytes;
             if let Err(error) = result {
@@ -349,6 +352,7 @@ impl Session {
             }
             return;
         }
+
         match (&pending.kind, &result) {
             (CommandKind::Other, _) => {}
             (CommandKind::Subscribe(id), Ok(ok)) => self.router.confirm(*id, start_cursor(ok)),
@@ -356,6 +360,7 @@ impl Session {
             (CommandKind::Serve(_), Ok(_)) => {}
             (CommandKind::Serve(service), Err(error)) => drop(self.unserve(service, Some(error))),
         }
+
         match pending.reply_tx {
             Some(reply_tx) => drop(reply_tx.send(result.map_err(Error::Rejected))),
             None => {
@@ -398,6 +403,7 @@ impl Session {
                 drop(reply_tx.send(Err(Error::disconnected(reason))));
             }
         }
+
         self.pending_restores = 0;
         self.router.on_disconnected(!self.is_closing);
         if !self.is_closing {
@@ -413,11 +419,13 @@ impl Session {
             self.has_explicit_name = false;
             self.emit(Event::Notice(Notice { code: "rename".into(), message, channel: None, service: None }));
         }
+
         self.cluster_addrs.update(&hello.servers);
         self.addr = addr.to_owned();
         let previous = std::mem::replace(&mut self.hello, hello);
         self.previous_server = previous.server;
         self.previous_origin = previous.origin;
+
         let mut id = self.last_id;
         let mut add_restore = |kind| {
             id += 1;
@@ -431,6 +439,7 @@ impl Session {
         for (name, service) in &self.services {
             lines.extend(Line::serve(name, &service.description).finish(Some(add_restore(CommandKind::Serve(name.clone())))));
         }
+
         self.pending_restores = (id - self.last_id) as usize;
         self.last_id = id;
         self.pending_restores == 0

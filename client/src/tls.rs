@@ -73,6 +73,7 @@ impl TlsSettings {
         let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| {
             Error::BadArgument("no unencrypted PEM-encoded private key found".into())
         })?;
+
         // Build a throwaway config to check early that the key matches the certificate.
         let builder = ClientConfig::builder_with_provider(globals().provider.clone())
             .with_safe_default_protocol_versions();
@@ -217,18 +218,21 @@ pub(crate) async fn connect_socket(
             .map(Stream::Plain)
             .map_err(connect_error);
     };
+
     let server = with_server_name(addr).ok_or_else(|| Error::BadArgument(format!("invalid host name in {addr}")))?;
     let name = server.1.clone();
     if globals().system_verifier.get().is_none() {
         let verifier = rt::spawn_blocking(load_system_verifier).await;
         globals().system_verifier.get_or_init(|| verifier);
     }
+
     let configured_names = configured.iter().filter_map(|other| with_server_name(tls_authority(other)?));
     let verifier = Arc::new(Verifier {
         servers: std::iter::once(server).chain(configured_names).collect(),
         settings: settings.clone(),
         rejected_fingerprint: OnceLock::new(),
     });
+
     let new_connection = || {
         let builder = ClientConfig::builder_with_provider(globals().provider.clone());
         let builder = builder.with_safe_default_protocol_versions()?.dangerous();
@@ -241,6 +245,7 @@ pub(crate) async fn connect_socket(
     };
     let mut tls = new_connection().map_err(|error| connect_error(io::Error::other(error)))?;
     tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
+
     let tcp = rt::connect(addr).await.map_err(connect_error)?;
     let session = TlsSession { tls, ciphertext: Vec::new(), unread: 0..0, out: Vec::new(), sent: 0 };
     let stream = TlsStream { tcp, session: Mutex::new(session) };

@@ -25,6 +25,7 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
     let hub = Arc::new(Hub::new("alpha", "alpha-1", crate::limits(), vec![services.clone()]));
     let server = Arc::new(Server::new(hub.clone(), services, cluster.into(), None));
     let port = Protocols::new(&server, &Default::default(), "".as_ref()).port(protocol).expect("a protocol");
+
     for chunk_size in [usize::MAX, 7] {
         let turn = &mut TurnContext::new(Now::read());
         let client = hub.open(([127, 0, 0, 1], 9).into(), None, port.format, turn);
@@ -40,6 +41,7 @@ pub fn fuzz_session(protocol: &str, data: &[u8]) {
         protocol.on_disconnect("end of input", turn);
         hub.close(&client, CloseReason::ByClient("end of input"), turn);
     }
+
     // Break the reference cycle between persistent sessions and the server, so that nothing leaks.
     let channels = hub
         .channels

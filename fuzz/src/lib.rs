@@ -22,9 +22,11 @@ pub fn fuzz_decoder(encoding: Encoding, data: &[u8]) {
     if bytes.first().is_none_or(|&first| Encoding::from_first_byte(first) != encoding) {
         return;
     }
+
     let whole = decode(&[bytes]);
     let chunks: Vec<&[u8]> = bytes.chunks(usize::from(chunk_size).max(1)).collect();
     assert_eq!(whole, decode(&chunks), "decoding depends on chunk boundaries");
+
     for unit in whole.iter().flatten() {
         if let Some(Ok(command)) = encoding.parse(unit) {
             read_arguments(&command);

@@ -44,6 +44,7 @@ fn measure_traffic(cluster: &mut SimCluster, seconds: u64, loads: bool) -> (f64,
         }
         cluster.run_for(Duration::from_millis(100));
     }
+
     let after = sum(cluster);
     let per_server_second = |n: u64| n as f64 / servers.len() as f64 / seconds as f64;
     (per_server_second(after.0 - before.0), per_server_second(after.1 - before.1))
@@ -55,6 +56,7 @@ fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
     cluster.run_for(Duration::from_secs(warmup_s));
     let quiet = measure_traffic(&mut cluster, seconds, false);
     let loads = measure_traffic(&mut cluster, seconds, true);
+
     let (mut join_s, mut detect_s) = (Vec::new(), Vec::new());
     let limit = Duration::from_secs(120);
     for trial in 0..trials {
@@ -62,6 +64,7 @@ fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
             cluster = SimCluster::start_converged(1 + trial, servers, network_conditions());
             cluster.run_for(Duration::from_secs(warmup_s) + Duration::from_millis(trial * 67));
         }
+
         let last = servers - 1;
         cluster.kill(last);
         let is_detected = |cluster: &SimCluster| cluster.active_servers().iter().all(|s| !cluster.view(*s).contains(&addr(last)));
@@ -70,6 +73,7 @@ fn measure(servers: usize, seconds: u64, warmup_s: u64, trials: u64) -> Row {
         let has_joined = |cluster: &SimCluster| (0..last).all(|s| cluster.view(s).contains(&addr(last)));
         join_s.push(cluster.run_until(limit, has_joined).map_or(f64::INFINITY, |t| t.as_secs_f64()));
     }
+
     join_s.sort_by(f64::total_cmp);
     detect_s.sort_by(f64::total_cmp);
     Row { servers, quiet, loads, join_s, detect_s, wall_s: started.elapsed().as_secs_f64() }
@@ -112,6 +116,7 @@ fn main() {
             "detect_s": row.detect_s,
         }));
     }
+
     if let Some(path) = json {
         let text = serde_json::to_string_pretty(&rows).expect("results serialize to JSON");
         if let Err(error) = std::fs::write(&path, text) {

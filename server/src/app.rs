@@ -68,6 +68,7 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     let add_hint =
         |error| start::with_recovery_hint(error, marker_dir.as_ref().unwrap_or(&data_dir), config.store.postgres());
     let policy = policy.map_err(add_hint)?;
+
     let hub = Hub::new(
         &cluster.name,
         &cluster.origin,
@@ -82,12 +83,14 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
         store::restore(&mut *database, &policy, hub).map_err(add_hint)?;
         store::acl::restore(&mut *database.reader()?, &cluster.access).map_err(add_hint)?;
     }
+
     let store = Arc::new(Store::start(database, marker_dir.as_deref().map(Marker::new), hub).map_err(add_hint)?);
     let server = Server::new(hub.clone(), services, cluster, Some(store.clone()));
     let server = Arc::new(if has_shared_state { server } else { server.without_shared_state() });
     if let Ok(engine) = server.engine() {
         server.channel_sync.refresh(engine).await.context("cannot load the channels")?;
     }
+
     let signals = Signals::new(handled_signals()).context("cannot register signal handlers")?;
     guards.pid_file.write_ready_info(&ready_info).context("cannot write the pid file's metadata")?;
     let ready_file = RemoveOnDrop(config.ready_file.clone());
@@ -98,6 +101,7 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     let mut turn = TurnContext::new(now);
     hub.announce(&SysEvent::ServerJoined { name: &hub.name, origin: &hub.origin }, &mut turn);
     writer.finish_turn(turn).await;
+
     server.services.pool.set_max_threads(config.workers);
     server.passwords.set_max_threads(config.workers);
     rt::spawn(expire_provisional(server.clone(), writer.clone()));
@@ -126,6 +130,7 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
         rt::spawn(tls.clone().reload_on_change());
         let _ = server.cluster.tls.set(tls.clone());
     }
+
     let protocols = Protocols::new(&server, &config.web, &data_dir);
     rt::spawn(watch_signals(
         signals,
@@ -198,11 +203,13 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
         }
         // The listeners are dropped here, so the kernel refuses new connections from now on.
     };
+
     systemd::notify(&[NotifyState::Stopping]);
     let deadline = Instant::now() + timeout;
     driver.drain();
     protocols.drain(&writer).await;
     drain(&server, &writer, deadline).await;
+
     if let Some(groups) = groups {
         rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), groups.stop()).await;
     }
@@ -212,11 +219,13 @@ async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: 
     if let Ok(engine) = server.engine() {
         server.acl.save_token_uses(engine);
     }
+
     // Final flush, now that the state can no longer change.
     rt::timeout_at(Instant::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
     registry::unregister(&store, server.cluster.id);
     let closed = rt::unblock(move || store.close()).await.context("cannot save all data");
     drop((ready_file, guards));
+
     if let Some(failure) = failure {
         if let Err(error) = closed {
             log::error!("{error:#}");
@@ -244,6 +253,7 @@ fn announce_ready(
         control::write_ready_file(path, ready_info)
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
+
     let (addr, peer_addr) = (ready_info.client_addr, ready_info.peer_addr.map(|addr| addr.to_string()));
     let scheme = if tls.is_some() { "https" } else { "http" };
     log::info!(
@@ -265,6 +275,7 @@ fn announce_ready(
     for (name, addr) in &ready_info.legacy {
         log::info!(protocol = name.as_str(), addr:% = addr; "listening for legacy {name} clients");
     }
+
     if (!addr.ip().is_loopback() || config.web.base_url.is_some() && !config.insecure) && !has_accounts {
         if config.insecure {
             log::warn!(addr:% = addr; "no accounts exist: anyone who can reach this address has full access");
@@ -345,6 +356,7 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
     let (clients, sockets) = (&server.hub.clients, &writer.sockets);
     log::info!(clients = clients.count(), within_ms = timeout.as_millis() as u64; "draining");
     let force_close_at = deadline.checked_sub(DRAIN_CLOSE_MARGIN.min(timeout / 2)).unwrap_or(deadline);
+
     loop {
         let change = select(server.services.reply_sent.listen(), sockets.closed.listen());
         let mut turn = TurnContext::new(Now::read());
@@ -360,6 +372,7 @@ async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
             break;
         }
     }
+
     loop {
         let closed = sockets.closed.listen();
         if sockets.count() == 0 {

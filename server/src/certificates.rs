@@ -70,12 +70,14 @@ impl TlsFiles {
         let leaf = chain.first().context("the certificate chain is empty")?;
         let fingerprint = Fingerprint::from_der(leaf);
         let warning = validity_problem(leaf).map(|problem| format!("{}: {problem}", self.certificate.display()));
+
         let mut provider = default_provider();
         // rustls prefers P-384 to X25519, but X25519 is many times faster, and handshakes run on
         // the thread that serves all clients.
         provider.kx_groups =
             vec![kx_group::X25519MLKEM768, kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
         let provider = Arc::new(provider);
+
         let builder =
             ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
         let builder = match &self.client_ca {
@@ -91,6 +93,7 @@ impl TlsFiles {
                 builder.with_client_cert_verifier(verifier.allow_unauthenticated().build()?)
             }
         };
+
         let mut config =
             builder.with_single_cert(chain, read_private_key(&self.key)?).map_err(|error| match error {
                 rustls::Error::InconsistentKeys(_) => anyhow::anyhow!(
@@ -102,6 +105,7 @@ impl TlsFiles {
                     anyhow::anyhow!("{} and {}: {error}", self.certificate.display(), self.key.display())
                 }
             })?;
+
         // Disable session resumption so that client certificates are verified on every connection.
         // Connections are long-lived, so full handshakes cost little.
         config.session_storage = Arc::new(NoServerSessionStorage {});

@@ -253,18 +253,22 @@ impl Resolver {
         let legacy = self.legacy(insecure);
         let allow_shutdown = self.resolve("allow-shutdown", false, values::boolean, bool::to_string);
         let until_stdin_ends = self.resolve("until-stdin-ends", false, values::boolean, bool::to_string);
+
         let threads = self.resolve("threads", 1, count(1..=256), usize::to_string);
         // Leave one core for the executor.
         let spare_cores = host.cores.saturating_sub(1).clamp(1, 256);
         let workers = self.resolve("workers", spare_cores, count(1..=256), usize::to_string);
+
         let Paths { name, data_dir, pid_file } = self.paths(host);
         let run_dir = self.run_dir(host);
         let (cluster, peer_listen) = self.cluster(run_dir);
         let ready_file = self.resolve_path("ready-file");
+
         let log_level =
             self.resolve("log-level", LevelFilter::Info, one_of(LOG_LEVELS), |level| keyword_for(LOG_LEVELS, level));
         let default_format = if host.prefers_text_logs { LogFormat::Text } else { LogFormat::Json };
         let log_format = self.resolve("log-format", default_format, one_of(LOG_FORMATS), |format| keyword_for(LOG_FORMATS, format));
+
         let store = self.store(&cluster, &peer_listen);
         let database_dir = places::database_dir(&data_dir, &cluster.name, host);
         let retention_rules = self.resolve("keep", Vec::new(), retention::parse_rules, |rules| retention::format_rules(rules));
@@ -275,6 +279,7 @@ impl Resolver {
             messages: self.resolve("user-messages", 0, parse_quota, u64::to_string),
             bytes: self.resolve("user-bytes", 0, bytes(0..=1 << 40), format_bytes) as u64,
         };
+
         let drain = duration(Duration::ZERO..=Duration::from_secs(3600));
         let drain_deadline = self.resolve("drain-deadline", Duration::from_secs(5), drain, format_duration);
         let timeout = duration(Duration::from_millis(100)..=Duration::from_secs(20));
@@ -289,6 +294,7 @@ impl Resolver {
                 ),
             );
         }
+
         Config {
             listen,
             peer_listen,
@@ -327,6 +333,7 @@ impl Resolver {
         const GIB: usize = 1 << 30;
         let defaults = Limits::default();
         let capacity = max_clients_for_fd_limit(host.fd_limit);
+
         let max_memory = self.resolve("max-memory", host.memory / 4, bytes(32 * MIB..=1024 * GIB), format_bytes);
         let max_clients = self.resolve("max-clients", capacity, count(1..=MAX_CLIENTS), usize::to_string);
         // The minimum of 128 fits an `operator` command with its token. A frame's first byte is at
@@ -337,6 +344,7 @@ impl Resolver {
         let default_packet = if max_frame == defaults.max_frame { defaults.max_packet } else { max_frame };
         let max_packet = self.resolve("max-packet", default_packet, bytes(128..=128 * MIB), format_bytes);
         let max_queue = self.resolve("max-queue", defaults.max_queue, bytes(KIB..=4 * GIB), format_bytes);
+
         let format_seconds = |s: &u64| format_duration(&Duration::from_secs(*s));
         let stall_timeout_s = self.resolve("stall-timeout", defaults.stall_timeout_s, seconds(1..=3600), format_seconds);
         let idle_timeout_s = self.resolve("idle-timeout", defaults.idle_timeout_s, seconds(1..=86_400), format_seconds);
@@ -348,6 +356,7 @@ impl Resolver {
             self.resolve("max-channels", defaults.max_channels, count(1..=100_000_000), usize::to_string);
         let max_job_bytes =
             self.resolve("max-job-bytes", defaults.max_job_bytes, bytes(1..=65_536 * GIB), format_bytes);
+
         let history_messages =
             self.resolve("history-messages", defaults.history_messages, count(0..=10_000_000), usize::to_string);
         let history_bytes = self.resolve("history-bytes", defaults.history_bytes, bytes(0..=64 * GIB), format_bytes);
@@ -360,6 +369,7 @@ impl Resolver {
         let default_total = defaults.history_total_bytes.min(max_memory / 8);
         let history_total_bytes =
             self.resolve("history-total-bytes", default_total, bytes(0..=1024 * GIB), format_bytes);
+
         let max_factor_bits =
             self.resolve("max-factor-bits", defaults.max_factor_bits as usize, count(1..=64), usize::to_string)
                 as u32;

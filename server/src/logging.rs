@@ -151,6 +151,7 @@ fn read_event(source: &mut impl BufRead, raw: &mut Vec<u8>) -> io::Result<Option
     if raw.len() < MAX_LINE_BYTES || raw.ends_with(b"\n") {
         return Ok(Some(Event::parse(raw, now_ms())));
     }
+
     source.skip_until(b'\n')?;
     raw.truncate(200);
     let start = String::from_utf8_lossy(raw).into_owned();

@@ -81,6 +81,7 @@ fn start(loaded: LoadedConfig, reloader: Reloader) -> anyhow::Result<()> {
     std::env::set_var("ASYNC_STD_THREAD_COUNT", config.threads.to_string());
     let sockets = systemd::take_listeners().context("cannot use the sockets passed by systemd")?;
     preallocate_fd_table(config.limits.max_clients);
+
     logging::start(config.log_level, config.log_format).context("cannot initialize logging")?;
     for warning in &warnings {
         log::warn!("{warning}");
@@ -96,6 +97,7 @@ fn check(matches: &ArgMatches, host: &HostInfo, json: bool) -> anyhow::Result<u8
     if let Some(files) = config.tls.and_then(|tls| tls.files) {
         warnings.extend(files.load()?.warning);
     }
+
     let mut out = io::stdout().lock();
     if json {
         let rows = settings.iter().map(|setting| {

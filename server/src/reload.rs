@@ -32,6 +32,7 @@ impl Reloader {
         let timestamp = NotifyState::monotonic_usec_now().ok();
         let states: Vec<_> = [NotifyState::Reloading].into_iter().chain(timestamp).collect();
         systemd::notify(&states);
+
         let loader = self.loader.clone();
         match rt::unblock(move || loader()).await {
             Ok(loaded) => {
@@ -49,6 +50,7 @@ impl Reloader {
                 log::error!("reload failed; keeping the previous configuration");
             }
         }
+
         systemd::notify(&[NotifyState::Ready]);
     }
 

@@ -95,6 +95,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         None => None,
         Some(tls) => Some(enable_tls(tls, &mut listener, &name, config.web.host(), &data_dir)?),
     };
+
     let (mut extra_listeners, mut ports) = (Vec::new(), BTreeMap::new());
     for &(protocol, addr) in &config.ports {
         let mut extra = listen(addr)
@@ -105,9 +106,11 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
             .or_insert(extra.local_addr().context("cannot get the listener's address")?);
         extra_listeners.push((protocol, extra));
     }
+
     let (peer_port, busy_ports) = bind_choice(&config.peer_listen, PeerPort::bind)
         .with_context(|| format!("cannot listen for other servers on {}", config.peer_listen.value))?;
     log_fallback_port("other servers", peer_port.addr, &busy_ports, &running);
+
     let mut legacy_addrs = BTreeMap::new();
     for (protocol, addr) in &config.legacy {
         let listener = listen(*addr).map_err(|error| legacy_bind_error(protocol, *addr, error, &running))?;
@@ -141,6 +144,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
     cluster.peer_timeout = config.peer_timeout;
     let cluster = Arc::new(cluster);
     cluster.set_addrs(client_addr, Some(peer_port.addr));
+
     let ready_info = ReadyInfo {
         pid: std::process::id(),
         name,
@@ -159,6 +163,7 @@ pub fn start(config: &Config, sockets: Vec<TcpListener>, now: Now) -> anyhow::Re
         data_dir: absolute_utf8(&data_dir)?,
         pid_file: absolute_utf8(&pid_path)?,
     };
+
     let registration = runtime_dir.register(&run_file, &guard).with_context(context)?;
     let guards = Guards { _registration: registration, _data_dir: data_dir_lock, pid_file };
     drop(guard);

@@ -57,6 +57,7 @@ impl Watcher {
             _ => {}
         }
         self.in_flight = None;
+
         let names = self.watch.incoming(Incoming::MAX_MESSAGES)?;
         // Messages stay queued in the database while their channel cannot be opened for lack of
         // capacity.
@@ -65,6 +66,7 @@ impl Watcher {
         if channels.is_empty() {
             return self.watch.wait(timeout);
         }
+
         let (done, in_flight) = mpsc::channel();
         self.store.write(Box::new(Incoming::new(channels, done)));
         self.in_flight = Some(in_flight);

@@ -17,6 +17,7 @@ fn check_section(document: &str, name: &str, expected: &str) {
     if actual == expected {
         return;
     }
+
     assert!(
         std::env::var_os("UPDATE_DOCS").is_some(),
         "the table `{name}` in {document} is out of date; regenerate it with\n  \

@@ -246,6 +246,7 @@ fn replayed_and_forged_packets_are_rejected() {
     cluster.run_for(secs(20));
     assert!(cluster.is_converged());
     cluster.clear_events();
+
     for (from, to, packet) in captured {
         let server = (0..5).find(|s| addr(*s) == to).unwrap();
         if server == 3 {
@@ -269,16 +270,19 @@ fn only_loopback_peers_are_accepted_without_secret() {
     let (now, me) = (cluster.now(0), cluster.membership(0).me().clone());
     let other = Member { peer_addr: "127.0.0.1:7001".parse().unwrap(), ..cluster.membership(1).me().clone() };
     let no_secret = || Settings { seed: Some(1), keys: KeyRing::new("lab", &[]), max_packet: 1400 };
+
     let mut receiver =
         Membership::new(Member { peer_addr: "127.0.0.1:7002".parse().unwrap(), ..me.clone() }, no_secret(), now);
     receiver.announce(now, addr(1));
     assert_eq!(receiver.poll(), None);
+
     let mut local = Membership::new(other, no_secret(), now);
     local.announce(now, "127.0.0.1:7002".parse().unwrap());
     let packet = next_packet(&mut local);
     assert_eq!(receiver.handle_packet(now, addr(1), &packet), Err(PacketError::NotLoopback));
     assert_eq!(receiver.handle_packet(now, "127.0.0.1:7001".parse().unwrap(), &packet), Ok(()));
     assert_eq!(receiver.live_count(), 1);
+
     // A member that advertises a remote address is rejected, even if its packet comes from
     // loopback.
     let mut remote = Membership::new(Member { id: cluster.id(2), ..me }, no_secret(), now);

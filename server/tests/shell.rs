@@ -39,6 +39,7 @@ impl ServerProcess {
         let mut command = hubbubd(data_dir, args);
         command.env("HUBBUB_READY_FILE", &ready).env("HUBBUB_LISTEN", "127.0.0.1:0");
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+
         let deadline = Instant::now() + TIMEOUT;
         let text = loop {
             match std::fs::read_to_string(&ready) {
@@ -48,6 +49,7 @@ impl ServerProcess {
             assert!(child.try_wait().unwrap().is_none(), "the server exited during startup");
             assert!(Instant::now() < deadline, "timed out waiting for the server to start");
         };
+
         // The ready file is written atomically, so it is complete as soon as it exists.
         let ready: serde_json::Value = serde_json::from_str(&text).unwrap();
         assert_eq!(ready["pid"], child.id());

@@ -171,11 +171,13 @@ fn custom_protocol_works_through_public_api() {
     let [mut ann, mut bob, mut script] = [toy; 3].map(Connection::open);
     ann.send("sub 7 builds.*");
     bob.send("sub 9 builds.512");
+
     // Receiving its own message proves that a client's subscription is active.
     for (client, number) in [(&mut ann, 7), (&mut bob, 9)] {
         client.send(&format!("pub builds.512 {number} is ready"));
         while client.recv() != format!("msg {number} builds.512 {number} is ready") {}
     }
+
     script.send("pub builds.512 failed");
     let next_message =
         |client: &mut Connection| std::iter::repeat_with(|| client.recv()).find(|m| !m.ends_with("ready"));

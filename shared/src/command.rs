@@ -93,6 +93,7 @@ pub struct CommandSpec {
 
 /// The maximum number of arguments of a command.
 pub const MAX_ARGS: usize = 10;
+
 const _: () = {
     let mut index = 0;
     while index < COMMANDS.len() {
@@ -104,6 +105,7 @@ const _: () = {
 const fn opt(name: &'static str, kind: ArgKind) -> Arg {
     Arg { name, kind, required: false }
 }
+
 const fn req(name: &'static str, kind: ArgKind) -> Arg {
     Arg { name, kind, required: true }
 }
@@ -275,6 +277,7 @@ impl CommandSpec {
         if !choices.is_empty() {
             return ProtocolError::new(Code::BadCommand, format!("expected {}", choices.join(" or ")));
         }
+
         let names = COMMANDS.iter().flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
         // Do not suggest the input itself: `hello` is a command, but not in the text encoding.
         let names = names.filter(|name| !name.eq_ignore_ascii_case(word));
@@ -413,6 +416,7 @@ impl<'a> Command<'a> {
         let has_value = !matches!(self.value(last.name), None | Some(Value::Json("null")));
         let first = spelling.split_ascii_whitespace().next().unwrap_or_default();
         let name = self.spec.name;
+
         if has_value && first.eq_ignore_ascii_case("get") {
             return Err(ProtocolError::bad_argument(format!("get {name} takes no value; set {name} changes it")));
         }

@@ -57,12 +57,14 @@ impl Incoming {
             error: Option<ProtocolError>,
             event: Option<String>,
         }
+
         // Most objects are messages. Recognizing them by their first key avoids parsing them twice.
         if json.starts_with(br#"{"event":"message""#) {
             let message = simdutf8::basic::from_utf8(json).ok().and_then(Message::parse_canonical);
             let message = message.map_or_else(|| serde_json::from_slice(json), Ok);
             return message.map(|message| Incoming::Event(Event::Message(message)));
         }
+
         let envelope: Envelope = serde_json::from_slice(json)?;
         let Some(event) = envelope.event else {
             let result = match (envelope.ok, envelope.error) {
@@ -72,6 +74,7 @@ impl Incoming {
             };
             return Ok(Incoming::Reply { re: envelope.re, result });
         };
+
         Ok(Incoming::Event(match event.as_str() {
             "message" => Event::Message(serde_json::from_slice(json)?),
             "direct" => Event::Direct(serde_json::from_slice(json)?),
@@ -172,11 +175,13 @@ impl Message {
         let mut rest = json.strip_prefix(r#"{"event":"message","channel":""#)?;
         let channel = take_string(&mut rest, r#"","from":""#)?;
         let from = take_string(&mut rest, r#"","seq":"#)?;
+
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
         let (seq, after) = rest.split_at(digits);
         // JSON does not allow leading zeros.
         let seq = seq.parse().ok().filter(|n: &u64| *n > 0 && !seq.starts_with('0'))?;
         rest = after.strip_prefix(r#","origin":""#)?;
+
         let origin = take_string(&mut rest, r#"","at":""#)?;
         let at = take_string(&mut rest, r#"",""#)?;
         let id = match rest.strip_prefix(r#"id":""#) {
@@ -186,10 +191,12 @@ impl Message {
             }
             None => None,
         };
+
         rest = rest.strip_prefix(r#"data":"#)?;
         let mut data = serde_json::Deserializer::from_str(rest).into_iter::<Box<RawValue>>();
         let (value, end) = (data.next()?.ok()?, data.byte_offset());
         rest = &rest[end..];
+
         let trailing = match rest.strip_prefix(',') {
             Some(fields) => serde_json::from_str(&format!("{{{fields}")).ok()?,
             None if rest == "}" => TrailingFields::default(),

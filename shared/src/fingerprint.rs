@@ -51,6 +51,7 @@ impl FromStr for Fingerprint {
         let text = text.trim();
         let has_prefix = text.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX));
         let digits = if has_prefix { &text[PREFIX.len()..] } else { text };
+
         let digits = digits.chars().filter(|c| *c != ':').map(|c| c.to_digit(16));
         let digits: Vec<u32> = digits.collect::<Option<_>>().ok_or_else(invalid)?;
         let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect();

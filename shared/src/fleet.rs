@@ -149,6 +149,7 @@ impl Report {
     pub fn to_text(&self) -> String {
         let mut out = self.headline();
         out.push_str(&format!("\n{} to {} on {}\n\n", self.started_at, self.ended_at, self.server));
+
         let rows: Vec<[String; 9]> = self.clients.iter().map(row).collect();
         let width = |column: usize| {
             let cells = rows.iter().map(|row| row[column].chars().count());
@@ -159,6 +160,7 @@ impl Report {
         for row in &rows {
             push_row(row.each_ref().map(String::as_str), widths, &mut out);
         }
+
         for client in self.clients.iter().filter(|client| client.status == Status::Aborted) {
             out.push_str(&format!("{} aborted: {}\n", client.id, client.reason));
         }

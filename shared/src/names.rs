@@ -113,6 +113,7 @@ pub fn closest_match<'a>(input: &str, candidates: impl IntoIterator<Item = &'a s
     if input.len() > MAX_INPUT_LEN {
         return None;
     }
+
     // Allow one edit per three characters.
     let max_distance = 1.max(input.chars().count().min(12) / 3);
     let normalize = |word: &str| word.to_ascii_lowercase().replace('_', "-");
@@ -225,6 +226,7 @@ pub fn overlap(first: &str, second: &str) -> Option<bool> {
     if is_system_channel(first) != is_system_channel(second) {
         return None;
     }
+
     let (mut a, mut b) = (first.split('.'), second.split('.'));
     let mut covers = true;
     loop {
@@ -304,6 +306,7 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
             _ => return Err(format!("write {:?} as %{byte:02X} in a channel name", char::from(byte)).into()),
         }
     }
+
     if length == 0 {
         return Err("a token between dots must not be empty".into());
     }
@@ -313,6 +316,7 @@ fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, st
     if name == "$" {
         return Err("a leading $ is reserved for system channels, such as $sys".into());
     }
+
     let decoded_len = if is_plain { bytes.len() } else { check_canonical(name)? };
     if decoded_len > MAX_CHANNEL_BYTES {
         return Err(BAD_LENGTH.into());

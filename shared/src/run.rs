@@ -78,6 +78,7 @@ impl RunFile {
         if content.len() > MAX_RUN_FILE_BYTES {
             return Err(format!("file exceeds {MAX_RUN_FILE_BYTES} bytes"));
         }
+
         let file: RunFile = serde_json::from_slice(content).map_err(|error| error.to_string())?;
         if file.id != id {
             return Err("run ID does not match the file name".into());

@@ -17,10 +17,12 @@ pub fn read(path: &Path) -> Result<String, Error> {
     let add_path = |error: Error| Error::new(error.kind(), format!("cannot read {file}: {error}"));
     let mut bytes = Vec::new();
     File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)).map_err(add_path)?;
+
     let invalid_data = |message: String| Error::new(ErrorKind::InvalidData, message);
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(invalid_data(format!("{file} is too large: a configuration file is limited to 1 MiB")));
     }
+
     String::from_utf8(bytes).map_err(|error| {
         let valid = String::from_utf8_lossy(&error.as_bytes()[..error.utf8_error().valid_up_to()]);
         let (line, column) = position(&valid, valid.len());

@@ -124,6 +124,7 @@ fn measure(options: &Options) -> Result<()> {
     }
     measure_failure_detection(options.kills, Failure::Killed, &mut table)?;
     measure_failure_detection(options.stops, Failure::Stopped, &mut table)?;
+
     table.print();
     if let Some(path) = &options.json {
         let arguments: Vec<_> = std::env::args().skip(1).filter(|a| a != "--bench").collect();
@@ -143,6 +144,7 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
     table.add(format!("{size} servers at once: all know all"), "ms", elapsed_ms(start));
     cluster.wait_linked()?;
     table.add(format!("{size} servers at once: a message of each reaches all"), "ms", elapsed_ms(start));
+
     if !idle_time.is_zero() {
         std::thread::sleep(SETTLE_TIME);
         let before = cluster.usage()?;
@@ -156,6 +158,7 @@ fn measure_formation(size: usize, idle_time: Duration, table: &mut Table) -> Res
             table.add(format!("{size} servers at rest: processor of each"), "ms/s", rate(|s| s.cpu_ms));
         }
     }
+
     let start = Instant::now();
     cluster.add(size)?;
     cluster.wait_alive(size + 1)?;
@@ -188,6 +191,7 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
         let Some(hub) = cluster.servers.remove(&index) else { bail!("no server with index {index}") };
         cluster.discard_events();
         let start = Instant::now();
+
         let hub = match failure {
             Failure::Killed => {
                 hub.kill();
@@ -198,6 +202,7 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
                 Some(hub)
             }
         };
+
         let mut reporters = BTreeSet::new();
         while reporters.len() < FAILURE_CLUSTER_SIZE - 1 {
             let remaining = TIMEOUT.saturating_sub(start.elapsed());
@@ -211,6 +216,7 @@ fn measure_failure_detection(rounds: usize, failure: Failure, table: &mut Table)
                 table.add(format!("one of {FAILURE_CLUSTER_SIZE} {label}: told by each other"), "ms", latency_ms);
             }
         }
+
         drop(hub);
         cluster.add(index)?;
         cluster.wait_alive(FAILURE_CLUSTER_SIZE)?;
@@ -316,6 +322,7 @@ impl BenchCluster {
         for (index, hub) in &self.servers {
             publishers.push((*index, TcpStream::connect(hub.addr())?));
         }
+
         let mut reached = BTreeSet::new();
         let pair_count = publishers.len() * publishers.len();
         let deadline = Instant::now() + TIMEOUT;
@@ -327,6 +334,7 @@ impl BenchCluster {
                     writeln!(publisher, "{{\"op\":\"publish\",\"channel\":\"probe\",\"data\":{index}}}")?;
                 }
             }
+
             let next = Instant::now() + PROBE_INTERVAL;
             while let Ok(event) = self.events.recv_timeout(next.saturating_duration_since(Instant::now())) {
                 let from = event.object["data"].as_u64().map(|index| index as usize);

@@ -145,6 +145,7 @@ fn measure(options: &Options) -> Result<()> {
     ensure!(options.rounds > 0, "--rounds must be at least 1");
     let listeners = ["--legacy", "blob=127.0.0.1:0", "--legacy", "points=127.0.0.1:0"];
     let hub = hub::builder().args(listeners).try_start().map_err(anyhow::Error::msg)?;
+
     println!("{:<34}{:>14}{:>14}  then", "", "median", "worst");
     for benchmark in BENCHMARKS.iter().filter(|benchmark| benchmark.name.contains(&options.only)) {
         let mut rounds = Vec::new();
@@ -197,6 +198,7 @@ impl Metric {
         let values: Option<Vec<f64>> = rounds.iter().map(value).collect();
         let mut values = values.with_context(|| format!("no number at {} in {}", self.pointer, rounds[0]))?;
         values.sort_unstable_by(f64::total_cmp);
+
         let Metric { name, unit, historical, .. } = self;
         let higher_is_better = name.contains("a second") || name.starts_with("served");
         let worst = if higher_is_better { values.first() } else { values.last() }.copied().unwrap_or(f64::NAN);

@@ -28,6 +28,7 @@ fn find(name: &str, build_args: &[&str]) -> PathBuf {
     // target/<profile>/deps/<test>
     let profile_dir = test.ancestors().nth(2).expect("test executable is not in target/<profile>/deps").to_owned();
     let path = profile_dir.join(name);
+
     let _guard = BUILD_LOCK.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     if !path.exists() {
         build(build_args, &profile_dir);

@@ -47,6 +47,7 @@ impl Connect<'_> {
         let will = self
             .will
             .map(|(topic, delay_s)| [vec![5, 0x18, 0, 0, 0, delay_s], text(topic), text("gone")].concat());
+
         let mut client = Mqtt { socket: hub.socket(), session_present: false, code: 0 };
         client.socket.send(packet(
             0x10,

@@ -27,9 +27,11 @@ impl Canary {
         let mut subscriber = hub.client(Encoding::Json);
         let mut publisher = hub.client(Encoding::Json);
         subscriber.call("subscribe canary.song").ok();
+
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let process = hub.process();
+
         let run = move || {
             let mut stalls = Vec::new();
             // Send at least one message, however short the attack was.

@@ -194,10 +194,12 @@ pub fn view(client: &mut Client) -> View {
     let servers = client.call("servers").json()["servers"].clone();
     let servers = servers.as_array().cloned().unwrap_or_default();
     let name_of = |server: &Value| server["name"].as_str().unwrap_or_default().to_owned();
+
     let name = servers.iter().find(|server| server["self"] == true).map(name_of).unwrap_or_default();
     let is_alive = |server: &&Value| server["state"] == "alive";
     let mut alive: Vec<String> = servers.iter().filter(is_alive).map(name_of).collect();
     alive.sort();
+
     let not_alive = servers.iter().filter(|server| !is_alive(server));
     let not_alive = not_alive.map(|server| format!("{} {}", name_of(server), server["state"])).collect();
     View { name, alive, not_alive, missing: missing(&client.call("clients").json()["missing"]) }

@@ -98,6 +98,7 @@ impl Storage {
             let output = server.sql(url, &format!("SET search_path = hubbub; {sql}"));
             return output.lines().map(str::to_owned).collect();
         }
+
         let database =
             rusqlite::Connection::open(self.path().join("hubbub.db")).expect("failed to open the database");
         let Ok(mut statement) = database.prepare(sql) else { return Vec::new() };
@@ -106,6 +107,7 @@ impl Storage {
             statement.execute([]).expect("statement failed");
             return Vec::new();
         }
+
         let format_row = |r: &rusqlite::Row<'_>| {
             let column = |n| {
                 r.get_ref(n).map(|value| match value {

@@ -44,6 +44,7 @@ pub fn request_on(socket: &mut Socket, method_and_path: &str, headers: &[&str], 
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     let head = format!("{method_and_path} HTTP/1.1\r\n{host}{headers}Content-Length: {}\r\n\r\n", body.len());
     socket.send([head.as_bytes(), body].concat());
+
     if method_and_path.starts_with("HEAD ") {
         let head = self::head(socket);
         return Response { status: status(&head), head, body: String::new() };

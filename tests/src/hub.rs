@@ -171,6 +171,7 @@ impl Builder {
             command.arg("--data-dir").arg(&data_dir);
         }
         command.arg("--ready-file").arg(&ready_file).args(&self.args);
+
         let mut child = command.spawn().unwrap_or_else(|e| panic!("failed to start hubbubd: {e}"));
         let ready = wait::within(wait::DEFAULT_TIMEOUT, || {
             if let Ok(text) = std::fs::read_to_string(&ready_file) {
@@ -179,6 +180,7 @@ impl Builder {
             }
             child.try_wait().expect("failed to poll hubbubd").map(Err)
         });
+
         let log = || read_log(self.dir.path());
         let ready = match ready {
             Some(Ok(ready)) => ready,
@@ -209,11 +211,13 @@ impl Builder {
                 shell
             }
         };
+
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("HUBBUB_") {
                 command.env_remove(name);
             }
         }
+
         let file = |name| std::fs::File::create(self.dir.path().join(name)).expect("failed to create an output file");
         command.envs(self.env.iter().map(|(k, v)| (k, v))).current_dir(self.dir.path());
         command.stdin(Stdio::null()).stdout(file("stdout")).stderr(file("stderr"));

@@ -52,6 +52,7 @@ impl Network {
             addrs: (0..count).map(|index| format!("{subnet}.{}", first as usize + 1 + index)).collect(),
             dir: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
+
         // If the setup fails partway, dropping `network` cleans up.
         prerequisite::require(
             "network namespaces",
@@ -106,6 +107,7 @@ impl Network {
         std::fs::write(&secret, SECRET).expect("failed to write the cluster secret");
         std::fs::set_permissions(&secret, std::os::unix::fs::PermissionsExt::from_mode(0o600))
             .expect("failed to set the secret's permissions");
+
         builder
             .wrapper(["ip", "netns", "exec", namespace])
             .default_peer_timeout()

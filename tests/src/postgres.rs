@@ -103,6 +103,7 @@ impl Postgres {
         // process is killed.
         const SUPERVISOR: &str = r#"exec 3<&0; "$@" </dev/null & read -r keep <&3
             [ "$keep" ] || kill -QUIT $!; wait; [ "$keep" ] || rm -rf "$0""#;
+
         let (log, program) = (dir.path().join("log"), command("postgres"));
         let mut shell = Command::new("sh");
         shell.args(["-c", SUPERVISOR]).arg(dir.path()).arg(program.get_program()).args(program.get_args());
@@ -111,6 +112,7 @@ impl Postgres {
             .arg(dir.path().join("data"))
             .args(["-p", &port.to_string(), "-k"])
             .arg(dir.path());
+
         let defaults = ["listen_addresses=127.0.0.1", "max_connections=400", "dynamic_shared_memory_type=mmap"];
         shell
             .args(
@@ -119,6 +121,7 @@ impl Postgres {
                     .flat_map(|setting| ["-c", setting]),
             )
             .current_dir("/");
+
         shell
             .stdin(Stdio::piped())
             .stdout(Stdio::null())

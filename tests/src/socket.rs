@@ -190,6 +190,7 @@ impl Socket {
     fn receive(&mut self, bytes: &[u8]) {
         self.buffer.drain(..std::mem::take(&mut self.consumed));
         let Some(encoded) = &mut self.chunks else { return self.buffer.extend_from_slice(bytes) };
+
         encoded.extend_from_slice(bytes);
         let mut rest = encoded.as_slice();
         while let Some(start) = rest.iter().position(|byte| *byte == b'\n').map(|end| end + 1) {

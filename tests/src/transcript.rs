@@ -44,6 +44,7 @@ pub fn play(hub: &Hub, encoding: Encoding, script: &str) {
             _ => client.assert_no_events(),
         }
     }
+
     for (name, (_, reply_lines)) in clients {
         assert!(reply_lines.is_empty(), "unmatched lines in the last reply to {name}: {reply_lines:?}");
     }

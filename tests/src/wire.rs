@@ -194,6 +194,7 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
     if command.is_null() {
         return vec!["ok".into()]; // The test wrote the command directly to the socket.
     }
+
     let argument = |key: &str| command[key].as_str().unwrap_or_default().to_owned();
     let reply = match op {
         "publish" => {
@@ -248,6 +249,7 @@ fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
             Reply::Done(reply::Done { summary: String::new() })
         }
     };
+
     let mut out = Vec::new();
     text::push_ok(&reply, &mut out);
     to_lines(out)

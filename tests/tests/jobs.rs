@@ -71,14 +71,17 @@ fn check_redelivery_after_disconnect(servers: usize) {
     let mut second = join_group(cluster.hub(servers - 1));
     let published = publish_jobs(cluster.hubs());
     let mut done = BTreeSet::new();
+
     for _ in 0..3 {
         let job = first.message();
         ack(&mut first, &job);
         done.insert(data(&job));
     }
+
     // The member disconnects with one job unacknowledged.
     let unacked = data(&first.message());
     drop(first);
+
     let mut attempts = 0;
     while done.len() < JOBS {
         let job = second.message();
@@ -117,6 +120,7 @@ fn check_completion_after_worker_crash(servers: usize) {
     let mut first = start_worker(cluster.hub(0), &file);
     let _second = start_worker(cluster.hub(servers - 1), &file);
     let published = publish_jobs(cluster.hubs());
+
     assert_eq!(first.expect_line(), "1");
     first.process().signal(Signal::KILL);
     wait::until("all jobs to be done", || {
@@ -157,6 +161,7 @@ fn offline_group_keeps_jobs_across_crash(disk: &Storage) {
     let published = publish_jobs(std::slice::from_ref(&first));
     assert_eq!(count_jobs(disk), JOBS);
     first.kill();
+
     let mut second = start();
     let mut bob = join_group(&second);
     let mut done = BTreeSet::new();
@@ -165,10 +170,12 @@ fn offline_group_keeps_jobs_across_crash(disk: &Storage) {
         ack(&mut bob, &job);
         done.insert(data(&job));
     }
+
     // After a graceful shutdown, only unacknowledged jobs are redelivered.
     drop(bob);
     second.terminate();
     assert!(second.wait_exit().success());
+
     let third = start();
     let mut bob = join_group(&third);
     process_remaining(&mut bob, &mut done);
@@ -183,6 +190,7 @@ fn durable_channel_keeps_jobs_across_immediate_crash(disk: &Storage) {
     drop(join_group(&first));
     let published = publish_jobs(std::slice::from_ref(&first));
     first.kill();
+
     let second = start();
     let mut bob = join_group(&second);
     let mut done = BTreeSet::new();
@@ -204,6 +212,7 @@ fn jobs_complete_after_publishing_server_restarts() {
         bob.message()
     };
     let published = publish_jobs(cluster.hubs());
+
     cluster.terminate(0);
     cluster.restart_in_place(0);
     let mut done = BTreeSet::new();
@@ -262,6 +271,7 @@ fn large_jobs_do_not_disconnect_member() {
     for _ in 0..JOB_COUNT {
         publisher.call(&format!("publish jobs {text}")).ok();
     }
+
     let mut bob = hub.client(Encoding::Json);
     bob.call("subscribe jobs group=workers ack=on in_flight=20").ok();
     for _ in 0..JOB_COUNT {

@@ -173,6 +173,7 @@ fn second_server_gets_own_name_ports_and_directory() {
     assert_eq!(second.name(), format!("{}-2", first.name()));
     let ports = |server: &Server| (server.addr("client_addr").port(), server.addr("peer_addr").port());
     assert_eq!((ports(&first), ports(&second)), ((7411, 7412), (7413, 7414)));
+
     let log = second.wait_for_log("default port for other servers is");
     let pid = first.pid().to_string();
     for (message, detail) in [
@@ -205,6 +206,7 @@ fn busy_port_is_skipped_unless_explicitly_configured() {
     let server = user.start(&[]);
     assert_eq!((server.addr("client_addr").port(), server.addr("peer_addr").port()), (7413, 7414));
     server.wait_for_log("in use by another program");
+
     let (code, _, stderr) = user.run(&["--listen", "127.0.0.1:7411", "--name", "beta"]);
     assert!(code == Some(1) && stderr.contains("127.0.0.1:7411"), "{stderr}");
     let (code, _, stderr) = user.run(&["--peer-listen", "127.0.0.1:7412", "--name", "beta"]);
@@ -238,6 +240,7 @@ fn explicit_name_must_be_unique_within_cluster() {
         assert!(stderr.contains(&expected), "no {expected} in {stderr}");
     }
     assert!(user.data_dir().join("alpha/operator.token").exists(), "a named server has its own data directory");
+
     // Servers of different clusters may share a name.
     let other = user.start_on_free_ports(&["--name", "alpha", "--cluster", "blue", "--data-dir", "blue"]);
     assert_eq!(other.name(), "alpha");
@@ -263,6 +266,7 @@ fn single_server_is_found_with_custom_data_directory() {
     let (code, text, _) = user.run(&["status"]);
     assert!(code == Some(0) && text.contains(&format!("pid       {}\n", server.pid())), "{text}");
     assert!(text.contains(&format!("peers     {}\n", server.addr("peer_addr"))), "{text}");
+
     let (code, text, _) = user.run(&["shutdown"]);
     assert!(code == Some(0) && text.contains(&server.pid().to_string()), "{text}");
     assert_eq!(server.wait_for_exit(), Some(0));
@@ -281,11 +285,13 @@ fn status_lists_all_servers_and_shutdown_requires_name() {
     {
         assert!(text.contains(&expected), "{text}");
     }
+
     let (code, json, _) = user.run(&["status", "--json"]);
     let json: Value = serde_json::from_str(&json).unwrap();
     let servers = json["servers"].as_array().unwrap().iter();
     let names: Vec<&str> = servers.map(|server| server["serving"]["name"].as_str().unwrap()).collect();
     assert_eq!((code, &json["running"], names), (Some(0), &Value::Bool(true), vec!["alpha", "beta"]));
+
     let (code, text, _) = user.run(&["status", "--name", "beta"]);
     assert!(code == Some(0) && text.contains("beta") && !text.contains("alpha"), "{text}");
     assert_eq!(user.run(&["status", "--cluster", "blue"]).0, Some(1));
@@ -335,6 +341,7 @@ fn world_writable_runtime_directory_is_rejected() {
     let run_dir = user.dir.path().join("run");
     std::fs::create_dir(&run_dir).unwrap();
     std::fs::set_permissions(&run_dir, std::fs::Permissions::from_mode(0o777)).unwrap();
+
     let (code, _, stderr) = user.run(&FREE_PORTS);
     assert_eq!(code, Some(1), "{stderr}");
     assert!(stderr.contains("is writable by other users") && stderr.contains("--run-dir"), "{stderr}");
@@ -421,9 +428,11 @@ fn until_stdin_ends_stops_server_on_eof() {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     wait::until("the ready file", || ready.exists().then_some(()));
+
     stdin.write_all(b"this input is ignored\n").unwrap();
     assert_eq!(user.run(&["status"]).0, Some(0));
     assert!(child.try_wait().unwrap().is_none());
+
     drop(stdin);
     assert_eq!(wait::until("the server to exit", || child.try_wait().unwrap()).code(), Some(0));
 }

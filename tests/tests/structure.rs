@@ -63,9 +63,11 @@ fn parse_file(root: &Path, path: &Path) -> SourceFile {
     if path == root || module.last().is_some_and(|last| last == "mod") {
         module.pop();
     }
+
     let text = std::fs::read_to_string(path).unwrap();
     let code = text.split("#[cfg(test)]\nmod ").next().unwrap();
     let code: String = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+
     let mut paths = Vec::new();
     for (start, base) in path_starts(&code, &module) {
         expand_use_tree(&code[start..], base, &mut paths);
@@ -82,6 +84,7 @@ fn path_starts(code: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
     let is_mid_path = |offset: usize| {
         code[..offset].chars().next_back().is_some_and(|c| c.is_alphanumeric() || c == '_' || c == ':')
     };
+
     for (offset, _) in code.match_indices("mod ").filter(|(offset, _)| !is_mid_path(*offset)) {
         let Some((name, _)) = code[offset + 4..].split_once(';') else { continue };
         let is_name = |name: &str| name.chars().all(|c| c.is_alphanumeric() || c == '_');
@@ -89,6 +92,7 @@ fn path_starts(code: &str, module: &[String]) -> Vec<(usize, Vec<String>)> {
         let uses = uses.filter(|(offset, _)| code[offset + name.len()..].starts_with("::"));
         starts.extend(uses.map(|(offset, _)| (offset, module.to_vec())));
     }
+
     for prefix in ["crate::", "super::", "self::"] {
         for (offset, _) in code.match_indices(prefix) {
             if is_mid_path(offset) {
@@ -132,6 +136,7 @@ fn expand_use_tree(code: &str, base: Vec<String>, paths: &mut Vec<Vec<String>>) 
                 }
             }
         }
+
         let length = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
         if length > 0 && &rest[..length] != "self" {
             path.push(rest[..length].to_owned());
@@ -192,6 +197,7 @@ fn import_cycles_are_small() {
         assert!(files.len() > 3, "{name} has {} files", files.len());
         let imports = import_graph(&files);
         let reachable: BTreeMap<_, _> = imports.keys().map(|file| (*file, reachable_from(file, &imports))).collect();
+
         let mut cycles: Vec<BTreeSet<&PathBuf>> = Vec::new();
         for file in files.keys().filter(|file| reachable[file].contains(file)) {
             let cycle: BTreeSet<_> =
@@ -200,6 +206,7 @@ fn import_cycles_are_small() {
                 cycles.push(cycle);
             }
         }
+
         let largest = cycles.iter().map(BTreeSet::len).max().unwrap_or_default();
         println!("{name}: {} files, {largest} in the largest import cycle", files.len());
         oversized.extend(cycles.into_iter().filter(|cycle| cycle.len() > MAX_CYCLE_SIZE).map(|cycle| {

@@ -25,6 +25,7 @@ fn server_sends_readiness_status_and_watchdog_notifications() {
     let path = dir.path().join("notify");
     let socket = UnixDatagram::bind(&path).expect("failed to bind the socket");
     socket.set_read_timeout(Some(wait::DEFAULT_TIMEOUT)).expect("failed to set the read timeout");
+
     let start = Instant::now();
     let wait_for = |expected: &str| loop {
         assert!(start.elapsed() < wait::DEFAULT_TIMEOUT, "timed out waiting for {expected}");
@@ -35,12 +36,14 @@ fn server_sends_readiness_status_and_watchdog_notifications() {
             return notification;
         }
     };
+
     let builder = hub::builder().wrapper(RESET_SIGHUP).env("NOTIFY_SOCKET", &path.display().to_string());
     let hub = builder.env("WATCHDOG_USEC", "300000").start();
     wait_for("READY=1");
     let _client = hub.client(Encoding::Text);
     assert!(wait_for("STATUS=1 clients").contains("WATCHDOG=1"));
     wait_for("WATCHDOG=1");
+
     hub.process().signal(Signal::HUP);
     wait_for("RELOADING=1");
     wait_for("READY=1");
@@ -60,6 +63,7 @@ fn socket_activation_accepts_connections_across_restart() {
         let socket = listener.try_clone().expect("failed to clone the socket");
         command.stdin(OwnedFd::from(socket)).spawn().expect("failed to start the server")
     };
+
     for _ in 0..2 {
         // Connect before the server starts.
         let mut client = TcpStream::connect(addr).expect("failed to connect");
@@ -102,9 +106,11 @@ fn reload_applies_log_level_and_reports_restart_only_options() {
     write("log-level = 'error'");
     let hub = builder.args(["--config", &config.display().to_string()]).start();
     let wait_for_log = |expected: &str| wait::until(expected, || hub.log().contains(expected).then_some(()));
+
     write("log-level = 'info'\nmax-clients = 99");
     hub.process().signal(Signal::HUP);
     wait_for_log("restart required to apply these options: max-clients");
+
     write("max-clients = 'many'");
     hub.process().signal(Signal::HUP);
     wait_for_log("keeping the previous configuration");

@@ -60,11 +60,13 @@ impl Framed {
         if let Some(reason) = &self.failure {
             return Err(Error::disconnected(reason.clone()));
         }
+
         if self.written == self.out.len() {
             self.out.clear();
             self.out.shrink_to(MAX_IDLE_CAPACITY);
             self.written = 0;
         }
+
         let write = |out: &mut Vec<u8>| serde_json::to_writer(out, data);
         push_request(self.dialect, &self.module_prefix, name, &mut self.out, write).map_err(Error::bad_argument)?;
         self.outstanding += 1;
@@ -160,6 +162,7 @@ impl Framed {
         if let Some((code, description)) = message.error() {
             return Err(Error::Rejected { code, description });
         }
+
         let expected = match self.dialect {
             Dialect::Plain => format!("{name}-res"),
             Dialect::Pickle => response_class(&self.module_prefix, &name_to_stem(name).unwrap_or_default()),
@@ -173,6 +176,7 @@ impl Framed {
             self.failure = Some(reason.clone());
             return Err(Error::disconnected(reason));
         }
+
         serde_json::from_str(&message.payload()).or_else(|error| {
             // Other server implementations may add members after the data.
             let reparsed = Message::parse(text, self.dialect).ok();

@@ -165,6 +165,7 @@ impl Session {
         let resends = self.pending.iter().filter_map(|(id, pending)| Some((id, pending.resend.as_ref()?)));
         let mut resends: Vec<_> = resends.filter(|(_, resend)| select(resend)).collect();
         resends.sort_by_key(|(id, resend)| (resend.unacked_before, resend.adopted.is_some(), **id));
+
         let mut unconfirmed = unconfirmed.iter().flat_map(UnackedSegment::lines).peekable();
         for (_, resend) in resends {
             while let Some((_, line)) = unconfirmed.next_if(|(count, _)| *count <= resend.unacked_before) {

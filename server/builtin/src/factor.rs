@@ -54,6 +54,7 @@ pub fn factorize(n: u64) -> Vec<u64> {
             factors.push(d);
         }
     }
+
     let mut pending = vec![rest];
     while let Some(n) = pending.pop() {
         if is_prime(n) {
@@ -63,6 +64,7 @@ pub fn factorize(n: u64) -> Vec<u64> {
             pending.extend([divisor, n / divisor]);
         }
     }
+
     factors.sort_unstable();
     factors
 }
@@ -74,6 +76,7 @@ pub fn is_prime(n: u64) -> bool {
     if n < 2 || BASES.iter().any(|base| n.is_multiple_of(*base)) {
         return BASES.contains(&n);
     }
+
     let mul = |a: u64, b: u64| (u128::from(a) * u128::from(b) % u128::from(n)) as u64;
     let twos = (n - 1).trailing_zeros();
     BASES.iter().all(|base| {
@@ -118,6 +121,7 @@ fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
             high.wrapping_sub(low).wrapping_add(n)
         }
     };
+
     let step = |x: u64| {
         let square = mul(x, x);
         if square >= n - constant {
@@ -126,6 +130,7 @@ fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
             square + constant
         }
     };
+
     let (mut x, mut length) = (2, 1);
     loop {
         let fixed = x;
@@ -135,6 +140,7 @@ fn pollard_rho(n: u64, constant: u64) -> Option<u64> {
                 x = step(x);
                 product = mul(product, x.abs_diff(fixed));
             }
+
             let mut divisor = gcd(product, n);
             if divisor == n {
                 // The accumulated product contains all factors, so backtrack and check each step.

@@ -43,6 +43,7 @@ pub fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, Pro
         if is_last && !is_odd {
             return Ok(double);
         }
+
         // The sign depends on the parity of k, which is the previously processed bit of `n`.
         let square = &l * &l;
         l = if n >> bit >> 1 & 1 == 1 { square + 2_u8 } else { square - 2_u8 };

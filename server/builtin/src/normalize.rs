@@ -53,6 +53,7 @@ pub(crate) fn handle(task: &Task<'_>) -> Result<String, ProtocolError> {
         let (name, _) = normalize(&task.text().ok_or_else(usage_error)?, None)?;
         return Ok(to_json(Payload::Text(&name)));
     };
+
     let request: Request<'_> = serde_json::from_str(&object).map_err(|_| usage_error())?;
     let name = json::parse_string(request.name.get()).ok_or_else(usage_error)?;
     let kind = match request.kind.map(RawValue::get) {
@@ -78,6 +79,7 @@ fn normalize(name: &str, kind: Option<Kind>) -> Result<(String, Kind), ProtocolE
             Err(ProtocolError::new(Code::TooLarge, format!("a name may have at most {MAX_NAME_CHARS} characters")))
         }
     };
+
     check_length(name)?;
     let blank = || ProtocolError::bad_argument("normalize requires a name with visible characters");
     let result = canonicalize(name, kind).ok_or_else(blank)?;
@@ -98,6 +100,7 @@ fn canonicalize(name: &str, kind: Option<Kind>) -> Option<(String, Kind)> {
         };
         Some((name, kind)).filter(|(name, _)| !name.is_empty())
     };
+
     let mut current = apply_rules(name)?;
     for _ in 1..MAX_ROUNDS {
         match apply_rules(&current.0) {
@@ -159,6 +162,7 @@ fn capitalize(word: &str) -> String {
     if let Some(rest) = word.strip_prefix("mc").filter(|rest| rest.chars().nth(1).is_some()) {
         return format!("Mc{}", capitalize(rest));
     }
+
     let (mut out, mut letters) = (String::with_capacity(word.len()), 0);
     for ch in word.chars() {
         // Georgian uses capitals only in headings.
@@ -251,6 +255,7 @@ fn normalize_person(name: &str) -> String {
         }
         spaced.push(ch);
     }
+
     let parts = spaced.split(',').map(|part| part.split_whitespace().collect::<Vec<_>>());
     let parts: Vec<_> = parts.filter(|part| !part.is_empty()).collect();
     let mut generation = None;
@@ -259,9 +264,11 @@ fn normalize_person(name: &str) -> String {
         let may_be_initials = n == 1 && parts[0].len() == 1;
         strip_affixes(part, n == 0, may_be_initials, &mut generation)
     });
+
     // Reorder "Last, First" to "First Last".
     let last = parts.next().unwrap_or_default();
     let words: Vec<&str> = parts.flatten().chain(last).copied().collect();
+
     let is_name_mixed_case = is_mixed_case(&words.concat());
     let fix_case = |(n, word): (usize, &&str)| {
         let (word, lower) = (*word, word.to_lowercase());
@@ -279,6 +286,7 @@ fn normalize_person(name: &str) -> String {
         }
     };
     let name = words.iter().enumerate().map(fix_case).collect::<Vec<_>>().join(" ");
+
     // Remove a trailing period unless it follows an initial.
     let bare = name.trim_end_matches('.');
     let ends_with_letter = bare.rsplit([' ', '-']).next().is_some_and(|last| last.chars().nth(1).is_none());
@@ -302,6 +310,7 @@ fn strip_affixes<'a, 'b>(
     {
         part = &part[count..];
     }
+
     let mut is_suffix = |words: &[&str]| {
         let key = lookup_key(words);
         let suffix = GENERATIONS.iter().find(|(_, keys)| keys.contains(&key.as_str()));

@@ -20,6 +20,7 @@ pub(crate) fn points(task: &Task<'_>) -> Result<String, ProtocolError> {
     if !matches!(task.payload, Payload::Text("" | "{}" | "null") | Payload::Json("null" | "{}" | "\"\"")) {
         return Err(ProtocolError::bad_argument("points takes no data; omit it or send null"));
     }
+
     let mut bytes = [0; RANDOM_LEN];
     getrandom::fill(&mut bytes)
         .map_err(|_| ProtocolError::new(Code::Internal, "cannot get random bytes from the operating system"))?;
@@ -52,6 +53,7 @@ pub(crate) fn uuid(task: &Task<'_>) -> Result<String, ProtocolError> {
         (None, None) if task.payload.as_bytes() == b"null" => "{}".into(),
         (None, None) => return Err(usage_error()),
     };
+
     let UuidRequest { title } = serde_json::from_str(&object).map_err(|_| usage_error())?;
     let uuid = uuid::Uuid::now_v7().simple().to_string();
     serde_json::to_string(&UuidResponse { title, uuid }).map_err(|_| usage_error())

@@ -170,6 +170,7 @@ impl Channel {
         if state.is_removed {
             return Err(ChannelRemoved);
         }
+
         let is_transient = publisher.scope == DeliveryScope::Transient;
         debug_assert!(!is_transient || items.len() == 1);
         let first_seq = if is_transient { TRANSIENT_SEQ } else { state.seq + 1 };
@@ -193,12 +194,14 @@ impl Channel {
             idempotency_keys: publisher.idempotency_keys,
             previous_position: 0,
         };
+
         let (mut served, mut receivers, mut groups) = (None, 0, 0);
         if state.subscribers.is_some() || !nodes.is_empty() {
             let mut fan_out = FanOut::new(&batch, publisher, None, turn);
             served = fan_out.deliver_local(state.subscribers.as_deref(), nodes);
             (receivers, groups) = (fan_out.receivers, fan_out.per_message_load);
         }
+
         if publisher.scope != DeliveryScope::Server && (state.remote.is_some() || !nodes.is_empty()) {
             let exact = state.remote.iter().flat_map(|interests| interests.iter());
             let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
@@ -211,6 +214,7 @@ impl Channel {
                 turn,
             );
         }
+
         self.group_count.store(groups, Ordering::Relaxed);
         self.group_count_version.store(version, Ordering::Relaxed);
         let published = PublishOutcome { first_seq, first_id, receivers };
@@ -261,10 +265,12 @@ impl Channel {
         if state.is_removed {
             return Err(ChannelRemoved);
         }
+
         state.recently_used = true;
         if batch.first_id.position().is_some() {
             state.durable_seq = state.durable_seq.max(batch.last_seq());
         }
+
         let uncached = state.refresh_matched(&self.name, matcher, turn);
         let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&state.matched);
         let mut fan_out = FanOut::new(batch, publisher, Some(audience), turn);
@@ -360,6 +366,7 @@ impl Channel {
                 state.subscribers = None;
             }
         }
+
         let is_disposable =
             state.seq == self.base_seq && self.restored_messages == 0 && state.durable_seq == 0 || is_inbox(&self.name);
         if is_disposable && state.is_idle() {
@@ -461,6 +468,7 @@ impl Channel {
         let mut log = history.log.lock();
         let (log_only, needed_from) = (history_index.unspilled_count(seq), history_index.needed_from());
         let is_still_needed = !is_saving && log_only > 0 && !is_removed;
+
         if is_still_needed && !log.is_in_oldest_segment(needed_from) {
             log.check_in(0);
             log.register(self.clone(), needed_from);
@@ -473,11 +481,13 @@ impl Channel {
             log.register(self.clone(), end);
             return None;
         }
+
         history_index.is_registered = false;
         if log_only == 0 || is_removed {
             log.check_in(0);
             return None;
         }
+
         let before = history_index.memory();
         let bytes = history_index.spill(&log, seq, history.limits);
         log.check_in(bytes);
@@ -533,6 +543,7 @@ impl Channel {
         if !state.is_idle() || std::mem::take(&mut state.recently_used) && !force {
             return None;
         }
+
         last_seq.fetch_max(state.seq, Ordering::AcqRel);
         state.is_removed = true;
         self.is_removed.store(true, Ordering::Relaxed);

@@ -153,6 +153,7 @@ impl ChannelManager {
         if let Some(channel) = self.find(name) {
             return Ok(channel);
         }
+
         let (name, eviction_key) = (validate_channel_name(name)?, eviction_key());
         if memory::is_low() && !self.evict_one(false) && memory::is_exhausted() {
             return Err(memory::exhausted_error());
@@ -165,6 +166,7 @@ impl ChannelManager {
                 ));
             }
         }
+
         let name: Arc<str> = name.into();
         // The interest is read again after insertion, because it may change in between.
         let remote = self.remote.get(&name).map(|interests| interests.clone()).unwrap_or_default();
@@ -183,6 +185,7 @@ impl ChannelManager {
         });
         let channel = entry.clone();
         drop(entry);
+
         if is_new {
             self.sorted.lock().insert(channel.name.clone(), channel.clone());
             self.update_idle(&channel);
@@ -210,6 +213,7 @@ impl ChannelManager {
         if !is_inbox(bare) || self.by_name.contains_key(bare) {
             return self.open_with_key(name, || IdleChannels::key(tenant()), now);
         }
+
         let base = self.last_inbox_seq.fetch_add(messages as u64, Ordering::AcqRel);
         let channel = Channel::unregistered(validate_channel_name(name)?.into(), now.unix_ms, base);
         if let Some(interests) = self.remote.get(bare) {
@@ -239,6 +243,7 @@ impl ChannelManager {
             self.seq_watermark(row.name).fetch_max(row.last_seq, Ordering::Relaxed);
             return is_only_deleted;
         }
+
         let name: Arc<str> = row.name.into();
         let channel = Arc::new(Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages));
         channel.clamp_epoch(self.epoch.load(Ordering::Acquire));
@@ -376,12 +381,14 @@ impl ChannelManager {
         if pattern.has_wildcards() {
             return self.matcher.set_remote(pattern, peer, interest);
         }
+
         let name: Arc<str> = pattern.as_str().into();
         let mut entry = self.remote.entry(name.clone()).or_default();
         remote::set_interest(&mut entry, peer, interest);
         if let Some(channel) = self.find(&name) {
             channel.set_remote(entry.clone());
         }
+
         let is_empty = entry.is_empty();
         drop(entry);
         if is_empty {
@@ -525,6 +532,7 @@ impl ChannelManager {
                 format!("too many subscriptions: the limit is {max} per client; unsubscribe from one first");
             ProtocolError::new(Code::TooMany, message)
         };
+
         if !client.can_subscribe(&new, max) {
             return Err(limit_error());
         }
@@ -539,11 +547,13 @@ impl ChannelManager {
                 return Err(ProtocolError::new(Code::TooMany, message));
             }
         }
+
         let new = Subscription { leases: client.lease_subscription(&new, bytes)?, ..new };
         // Opening a channel may evict another, so do it before locking the client.
         let literal = pattern.to_channel();
         let eviction_key = || IdleChannels::key(client.tenant());
         let mut channel = literal.map(|name| self.open_with_key(name.as_str(), eviction_key, now)).transpose()?;
+
         let mut failure = None;
         let result = client.subscribe(new, max, |old, new| {
             match old {
@@ -563,6 +573,7 @@ impl ChannelManager {
             }
             self.matcher.subscribe(client, new);
         });
+
         if let Some(error) = failure {
             self.unsubscribe(client, &pattern);
             return Err(error);

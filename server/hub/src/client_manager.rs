@@ -102,6 +102,7 @@ impl ClientManager {
             entry.or_default().push(client.clone());
             self.unregister_name(client, &old);
         }
+
         client.set_name(name.clone());
         // A concurrent close would have removed only the old name.
         if client.is_closed() {
@@ -169,6 +170,7 @@ impl ClientManager {
         let removed = client.mark_closed()?;
         self.unregister_name(client, &removed.name);
         self.count.fetch_sub(1, Ordering::Relaxed);
+
         info.name = removed.name.to_string();
         info.closed_at = Some(Timestamp::from_unix_ms(now.unix_ms).to_string());
         info.duration_s = seconds(now.since(client.connected));
@@ -176,6 +178,7 @@ impl ClientManager {
         info.messages_in = Some(client.messages_in.load(Ordering::Relaxed));
         info.messages_out = Some(client.outbox.messages());
         info.channels.truncate(MAX_CLOSED_CHANNELS);
+
         let mut closed = self.closed.lock();
         if closed.len() == MAX_CLOSED_CLIENTS {
             closed.pop_front();

@@ -161,6 +161,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
         } else {
             None
         };
+
         if let Some((_, encoded)) = self.cached.take() {
             self.turn.recycle(encoded);
         }
@@ -185,6 +186,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
         if let Some((_, encoded)) = self.cached.take() {
             self.turn.recycle(encoded);
         }
+
         self.encodings += usize::from(key.range.start == 0);
         let header = self.header.for_subscription(key.via, key.number);
         let mut block = self.turn.new_block();
@@ -210,6 +212,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
             }
         }
         self.turn.consume_budget(block.buffer_mut().len());
+
         self.cached = Some((key, EncodedBlock::new(block)));
     }
 
@@ -318,12 +321,14 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 }
             }
         }
+
         let count = range.len() as u64;
         if is_unshared && self.cached.is_none() && self.publisher.receive_buffer.is_none() {
             return self
                 .turn
                 .write(client, count, |out| header.for_subscription(None, number).encode(items, range, format, out));
         }
+
         let key = EncodingKey { format, number, via: None, range };
         // Avoid encoding for a closed outbox. A client with many subscriptions overflows after a
         // few copies of a large message.
@@ -351,6 +356,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
             }
             return;
         }
+
         let members = subscribers.with_handler();
         let is_unshared = members.len() == 1;
         for member in members {
@@ -358,6 +364,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 !self.is_suppressed_echo(&member.client) && self.deliver_to_member(member, 0..self.items.len(), is_unshared);
             self.receivers += u64::from(queued);
         }
+
         let (items, mut filtered) = (self.items, Vec::new());
         for &EncodingGroup { format, number, ref clients } in subscribers.encoding_groups() {
             if number != 0 && format.filter.is_some() && has_message_at_least(items, LARGE_MESSAGE_BYTES) {
@@ -397,12 +404,14 @@ impl<'a, 'b> FanOut<'a, 'b> {
         if let Some(exact) = exact {
             self.deliver_ungrouped(exact, None, |_| true);
         }
+
         let guards: Vec<_> = nodes.iter().map(|node| node.subscribers.read()).collect();
         self.turn.consume_budget(SKIP_COST * guards.len());
         let sources: SmallVec<[&Subscribers; 4]> =
             exact.into_iter().chain(guards.iter().map(|g| &**g)).collect();
         let has_groups = sources.iter().any(|subscribers| !subscribers.groups().is_empty());
         let is_exact = |client: &Client| exact.is_some_and(|exact| exact.contains(client));
+
         let mut seen = ClientKeys::default();
         for (node, subscribers) in nodes.iter().zip(&guards) {
             let skip_dedup = nodes.len() == 1 && !has_groups;
@@ -420,6 +429,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
         if sources.iter().all(|subscribers| subscribers.groups().is_empty()) {
             return None;
         }
+
         let mut served = HashSet::default();
         let selected_groups = self.audience.map(|audience| audience.groups);
         let mut by_name: IndexMap<&str, SmallVec<[&Group; 1]>, foldhash::fast::RandomState> =
@@ -436,6 +446,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 by_name.entry(&group.name).or_default().push(group);
             }
         }
+
         let skipped = Cell::new(0);
         let mut unserved = vec![false; by_name.len()];
         for n in 0..self.items.len() {
@@ -463,6 +474,7 @@ impl<'a, 'b> FanOut<'a, 'b> {
                 }
             }
         }
+
         self.turn.consume_budget(SKIP_COST * skipped.get());
         self.per_message_load += by_name.len() + skipped.get() / SKIPS_PER_DELIVERY / self.items.len().max(1);
         self.receivers += served.len() as u64;

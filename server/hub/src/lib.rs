@@ -217,16 +217,19 @@ impl Hub {
             return;
         };
         client.admission.lock().connection = None;
+
         let [messages_in, messages_out] =
             [info.messages_in, info.messages_out].map(Option::unwrap_or_default);
         self.counters.closed_traffic.lock().entry(client.format().name).or_default().add(messages_in, messages_out);
         if is_slow_consumer {
             self.counters.slow_consumers.add(1);
         }
+
         turn.consume_budget(CLOSE_COST + UNSUBSCRIBE_COST * closed.subscriptions.len());
         for subscription in &closed.subscriptions {
             self.channels.remove_subscription(client, subscription);
         }
+
         let trailer = closed.trailer.take();
         let push = client.outbox.close(is_slow_consumer, |out| {
             let closing = match &reason {
@@ -246,6 +249,7 @@ impl Hub {
         turn.record_push(client, push);
         client.waker.wake();
         self.groups.deliveries.client_closed(client, turn);
+
         if is_slow_consumer || code == Some(Code::TooLarge) {
             // Log the reason, because many clients do not display it and MQTT before 5.0 cannot
             // carry it.
@@ -257,6 +261,7 @@ impl Hub {
                 );
             }
         }
+
         let left_out = self.close_log_limit.lock().try_acquire(turn.now.instant);
         if let Some(clients) = left_out.filter(|clients| *clients > 0) {
             log::debug!(clients; "suppressed log lines for closed clients");
@@ -269,6 +274,7 @@ impl Hub {
                 "client closed"
             );
         }
+
         let event = SysEvent::ClientClosed {
             client_id: client.id,
             name: &info.name,
@@ -344,10 +350,12 @@ impl Hub {
             }
             None => self.channels.publish(channel, publisher, items, &self.origin, turn)?,
         };
+
         turn.messages_out += published.receivers * items.len() as u64;
         if publisher.scope != DeliveryScope::Server {
             turn.messages_in += items.len() as u64;
         }
+
         if publisher.scope == DeliveryScope::Cluster {
             if let Some(hook) = self.publish_hook.get() {
                 let (channel, first_id) = (&*channel.name, published.first_id);
@@ -386,6 +394,7 @@ impl Hub {
             };
             return Err(ProtocolError::new(Code::NotAllowed, message));
         }
+
         if !self.send(recipient, &Outgoing::Direct(content), 1, turn) {
             let message = format!("{} is a slow consumer and is being disconnected", recipient.name());
             return Err(ProtocolError::new(Code::NoSuchClient, message));
@@ -415,6 +424,7 @@ impl Hub {
                 return Ok(accepting.map(|client| client.id.to_string()).collect());
             }
         }
+
         let (mut delivered, mut last_error) = (Vec::new(), None);
         for client in recipients {
             match self.send_direct(client, direct, turn) {
@@ -425,6 +435,7 @@ impl Hub {
         if let Some(error) = last_error.filter(|_| delivered.is_empty()) {
             return Err(error);
         }
+
         if let Some(dedup) = &mut dedup {
             record_direct(dedup, keys, now);
         }

@@ -167,6 +167,7 @@ impl DedupCache {
         now: Instant,
     ) -> SmallVec<[BatchSegment; 1]> {
         self.evict(now);
+
         let mut duplicates: Vec<(Range<usize>, PublishReceipt)> = Vec::new();
         for keys in keys {
             let hash = self.hasher.hash_one((channel, &*keys.prefix));
@@ -179,9 +180,11 @@ impl DedupCache {
                 duplicates.push((index_of(from)..index_of(to), receipt));
             }
         }
+
         if duplicates.is_empty() {
             return smallvec![BatchSegment { messages: 0..length, receipt: None }];
         }
+
         duplicates.sort_by_key(|(messages, _)| messages.start);
         let (mut segments, mut next) = (SmallVec::new(), 0);
         for (messages, receipt) in duplicates {
@@ -205,6 +208,7 @@ impl DedupCache {
             let (number, count) = (keys.number, keys.count as u64);
             let mut receipt = receipt.clone();
             receipt.published = receipt.published.advanced_by(keys.index);
+
             let last = self.entries.range_mut((hash, 0)..(hash, number)).next_back();
             if let Some(((_, first), last)) = last {
                 let continuation = PublishReceipt {
@@ -223,6 +227,7 @@ impl DedupCache {
                     continue;
                 }
             }
+
             let expiry_refs = self.entries.get(&(hash, number)).map(|old| old.expiry_refs);
             self.entries
                 .insert((hash, number), Entry { count, created_at: now, expiry_refs: expiry_refs.unwrap_or(1), receipt });

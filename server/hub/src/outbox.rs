@@ -210,12 +210,14 @@ impl Outbox {
         if !queue.open {
             return PushResult::Closed;
         }
+
         let before = queue.tail.len();
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| write(queue.tail_mut()))) {
             // A partial message would corrupt the stream and the byte count.
             queue.tail.truncate(before);
             resume_unwind(panic);
         }
+
         let added = queue.tail.len() - before;
         if added == 0 {
             if before == 0 {
@@ -259,12 +261,14 @@ impl Outbox {
         if completed.tail.capacity() > 0 {
             buffers::release(completed.tail);
         }
+
         let mut queue = self.queue.lock();
         if queue.length == 0 {
             queue.in_flight = 0;
             queue.writer = WriterState::Idle;
             return if queue.ended { NextWrite::Ended } else { NextWrite::Idle };
         }
+
         let (blocks, tail) = (std::mem::take(&mut queue.blocks), std::mem::take(&mut queue.tail));
         queue.in_flight = std::mem::take(&mut queue.length);
         NextWrite::Chunk(Chunk { blocks, blocks_written: 0, tail, offset: 0, remaining: queue.in_flight })
@@ -344,6 +348,7 @@ impl Queue {
             self.overflowed = true;
             return PushResult::Overflow;
         }
+
         *congested |= total > self.max / 2;
         self.messages += messages;
         self.length += bytes;

@@ -124,6 +124,7 @@ pub fn forward<'a>(
             }
         }
     }
+
     enqueue(batch, &targets.0, turn);
     receivers
 }
@@ -146,6 +147,7 @@ fn enqueue(batch: &MessageBatch<'_>, targets: &[Target<'_>], turn: &mut TurnCont
         let audience = Audience { ungrouped: target.ungrouped, groups: &target.groups };
         target.peer.encode_batch(batch, audience, out);
     };
+
     let mut shared_block: Option<EncodedBlock> = None;
     for target in targets {
         // There is usually a single peer, so encode directly into its outbox.

@@ -78,10 +78,12 @@ impl Subscribers {
             }
             return;
         }
+
         if subscription.handler.is_some() {
             self.with_handler.get_or_insert_default().insert((client.key, number), member());
             return;
         }
+
         let format = client.format();
         let is_same = |group: &EncodingGroup| group.number == number && group.format == format;
         let index = self.encoding_groups.iter().position(is_same).unwrap_or_else(|| {
@@ -116,6 +118,7 @@ impl Subscribers {
             }
             return;
         };
+
         if let Some(index) = self.find_group(name, subscription.consumer_config.is_some()) {
             let Group { members, consumer_group, .. } = &mut self.groups[index];
             members.swap_remove(&(client.key, subscription.number));

@@ -62,6 +62,7 @@ impl Timestamp {
             text = ArrayString::from(&formatted).unwrap_or_default();
             CACHED_SECOND.set((second, text));
         }
+
         for digit in [ms / 100, ms / 10 % 10, ms % 10] {
             let _ = text.try_push(char::from(b'0' + digit as u8));
         }

@@ -171,14 +171,17 @@ impl AccessControl {
         if permission == Permission::Write && kind == SubjectKind::Channel && is_broker_statistic(name) {
             return not_allowed("topics below $SYS/broker are reserved for the statistics of MQTT brokers");
         }
+
         let is_system = kind == SubjectKind::Channel && is_system_channel(name.strip_prefix('#').unwrap_or(name));
         if self.is_open() && !is_system {
             return Ok(());
         }
+
         let subject = Subject::new(kind, name)?;
         if is_system {
             return self.authorize_system_channel(login, client, permission, &subject.pattern);
         }
+
         let cache = self.cache();
         self.evaluate(&cache, login, permission, &subject)
             .map(drop)
@@ -281,6 +284,7 @@ impl AccessControl {
         if let Some(rule) = denied_by.filter(|rule| rule.subject != *subject && !rule.subject.covers(subject)) {
             message += &format!(" (denied by the rule for {})", quote(&rule.subject.to_string()));
         }
+
         let widest = match cache.token_restrictions(login) {
             Some(token_rules) => rules::widest_allowed(token_rules.iter(), permission, subject),
             None => rules::widest_allowed(self.effective_rules(cache, login), permission, subject),
@@ -313,6 +317,7 @@ impl AccessControl {
                 ),
             };
         }
+
         let id = client.map(|client| client.id.to_string()).unwrap_or_default();
         match first {
             Some("sys" | "dead") => {
@@ -422,11 +427,13 @@ impl AccessControl {
         if cache.is_admin(login.as_ref()) {
             return (true, format!("{grantee} is an admin"));
         }
+
         let decision = self.evaluate(&cache, login.as_ref(), permission, subject);
         let is_allowed = decision.is_ok();
         let Some(rule) = decision.map_or_else(|rule| rule, Some) else {
             return (false, "no rule allows it".to_owned());
         };
+
         let is_own = cache.rules.get(&*fold_case(grantee)).is_some_and(|rules| rules.contains(rule));
         let rule_owner = if is_own { grantee } else { EVERYONE };
         (is_allowed, format!("{rule_owner} has {} on {}", rule.access, rule.subject))
@@ -443,6 +450,7 @@ impl AccessControl {
         };
         names.sort_unstable();
         names.push(EVERYONE);
+
         let lookup = |name: &&str| {
             let rules = cache.rules.get(&*fold_case(name)).cloned().unwrap_or_default();
             rules.into_iter().map(|rule| ((*name).to_owned(), rule)).collect::<Vec<_>>()

@@ -83,6 +83,7 @@ pub fn widest_allowed<'a>(
     if !has_wildcard(subject) {
         return None;
     }
+
     let to_subject = |pattern: String| Subject { pattern: pattern.into(), kind: subject.kind };
     // The denied channels may all be at deeper levels, so also try `*` and `*.*` in place of `>`.
     let shallower = subject.pattern.strip_suffix('>').map(|prefix| [format!("{prefix}*.*"), format!("{prefix}*")]);
@@ -91,6 +92,7 @@ pub fn widest_allowed<'a>(
     candidates.extend(shallower.into_iter().flatten().map(to_subject));
     candidates.retain(|candidate| candidate.kind == subject.kind);
     candidates.sort_by_cached_key(|candidate| std::cmp::Reverse(candidate.sort_key()));
+
     candidates.into_iter().take(MAX_SUGGESTIONS).find(|candidate| evaluate(rules.clone(), permission, candidate).is_ok())
 }
 

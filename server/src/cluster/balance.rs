@@ -160,11 +160,13 @@ impl Balancer {
             .map(|candidate| (candidate, self.estimated_clients(candidate)))
             .filter(|(candidate, clients)| is_target(candidate, *clients))
             .collect();
+
         // A draining server does not count toward the fair share.
         let own_counts = u32::from(!own.draining);
         let servers = f64::from(own_counts) + eligible.len() as f64;
         let clients: f64 = eligible.iter().map(|(_, clients)| f64::from(*clients)).sum();
         let mean_clients = (clients + f64::from(own.clients * own_counts)) / servers.max(1.0);
+
         let score = |load: &Load, clients: u32| f64::from(clients) + mean_clients * utilization_penalty(load);
         let candidates: Vec<Candidate> = eligible
             .into_iter()
@@ -175,6 +177,7 @@ impl Balancer {
                 score: score(load, clients),
             })
             .collect();
+
         let own_score = score(own, own.clients);
         let total_score: f64 = candidates.iter().map(|candidate| candidate.score).sum();
         let mean = (total_score + own_score * f64::from(own_counts)) / servers.max(1.0);

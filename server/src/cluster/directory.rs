@@ -57,6 +57,7 @@ impl ClientDirectory {
         if !changed {
             return None;
         }
+
         if let Some(old) = &old {
             unindex(&mut self.by_name, server, old);
         }
@@ -66,6 +67,7 @@ impl ClientDirectory {
             Some(entry) => entry.connections += 1,
             None => entries.push(NameEntry { server, owner, connections: 1 }),
         }
+
         match old {
             None => Some(Change::Opened(row)),
             Some(old) if old.name == row.name => None,

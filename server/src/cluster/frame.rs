@@ -168,6 +168,7 @@ pub fn decode(bytes: &[u8]) -> Result<Option<(Frame<'_>, usize)>, FrameError> {
         return Err(FrameError::TooLong(length));
     }
     let Some(body) = rest.get(..length) else { return Ok(None) };
+
     let (kind, body) = body.split_first().ok_or_else(|| FrameError::Malformed(0, "empty frame".into()))?;
     let malformed = |reason: &str| FrameError::Malformed(*kind, reason.into());
     let frame = match *kind {
@@ -263,6 +264,7 @@ fn encode_batch_frame(batch: &hub::MessageBatch<'_>, ungrouped: bool, groups: &[
         if batch.first_id.position().is_some() {
             out.extend_from_slice(&batch.previous_position.to_be_bytes());
         }
+
         out.extend_from_slice(&(batch.items.len() as u32).to_be_bytes());
         for Item { payload, headers, reply } in batch.items {
             let has_headers = if headers.is_some() { HAS_HEADERS } else { 0 };
@@ -279,6 +281,7 @@ fn encode_batch_frame(batch: &hub::MessageBatch<'_>, ungrouped: bool, groups: &[
                 encode_short_str(reply, out);
             }
         }
+
         for IdempotencyKeys { index, count, prefix, number } in keys {
             out.extend_from_slice(&(*index as u32).to_be_bytes());
             out.extend_from_slice(&(*count as u32).to_be_bytes());
@@ -323,6 +326,7 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
     let (hlc, server) = (u64::from_be_bytes(reader.array()?), u16::from_be_bytes(reader.array()?));
     let first_id = MessageId { hlc, server };
     let previous_position = if first_id.position().is_some() { u64::from_be_bytes(reader.array()?) } else { 0 };
+
     let count = u32::from_be_bytes(reader.array()?) as usize;
     let mut items = Items::with_capacity(count.min(reader.rest.len() / ITEM_HEADER_LEN));
     for _ in 0..count {
@@ -332,6 +336,7 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
         let reply = if flags & HAS_REPLY != 0 { Some(reader.channel()?.into()) } else { None };
         items.push(Item { payload, headers, reply });
     }
+
     let mut keys = Vec::new();
     while flags & HAS_KEYS != 0 && !reader.rest.is_empty() {
         let (index, count) = (u32::from_be_bytes(reader.array()?), u32::from_be_bytes(reader.array()?));
@@ -341,6 +346,7 @@ fn decode_batch(body: &[u8]) -> Result<RemoteBatch<'_>, &'static str> {
         }
         keys.push(IdempotencyKeys { index, count, prefix: reader.short_str()?.into(), number });
     }
+
     reader.finish()?;
     let ungrouped = flags & UNGROUPED != 0;
     Ok(RemoteBatch { ungrouped, groups, channel, from, at_ms, first_seq, first_id, items, keys, previous_position })

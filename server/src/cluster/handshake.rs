@@ -134,6 +134,7 @@ impl Hello {
         if self.to != me.id {
             return Err((RejectCode::WrongRunId, format!("this is {} with run ID {}", me.name, me.id)));
         }
+
         // The name and version are displayed to users and embedded in messages.
         ClientName::parse(&self.from.name).map_err(|error| (RejectCode::BadMember, error.to_string()))?;
         let version = self.from.version.as_bytes();
@@ -206,6 +207,7 @@ impl Responder {
         });
         let attempt = attempts.find(|attempt| !matches!(attempt, Err(HandshakeError::Unauthenticated)));
         let (mut noise, hello) = attempt.unwrap_or(Err(HandshakeError::Unauthenticated))?;
+
         let verdict = hello.validate(config.me).and_then(|()| admit(&hello.from));
         *response = write(&mut noise, &verdict.as_ref().map(|()| Hello::new(config, hello.from.id)))?;
         verdict.map_err(|(code, message)| HandshakeError::Rejected(code, message))?;

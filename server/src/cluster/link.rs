@@ -46,6 +46,7 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
         }
         Some(Err(_)) | None => return report_failure(DialError::Unreachable),
     };
+
     let me = driver.me();
     let config =
         HandshakeConfig { keys: &driver.keys, me: &me, is_local: is_local(&socket), tls: driver.servers.fingerprint() };
@@ -57,6 +58,7 @@ pub async fn dial(driver: Arc<Driver>, to: Uuid, addr: SocketAddr) {
         write_all(&socket, &proof).await?;
         Ok((session, received))
     };
+
     match rt::timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, exchange).await {
         Some(Ok((session, early_data))) => run(driver.clone(), socket, session, early_data, true).await,
         Some(Err(handshake::HandshakeError::Rejected(code, message))) => report_failure(DialError::Rejected(code, message)),
@@ -78,6 +80,7 @@ pub async fn accept(driver: &Arc<Driver>, socket: Socket, addr: SocketAddr) -> O
         log::debug!(addr:% = addr; "rejected a link from another host: this server has no cluster secret");
         return None;
     }
+
     let config = HandshakeConfig { keys: &driver.keys, me: &me, is_local, tls: driver.servers.fingerprint() };
     let exchange = async {
         let mut received = Vec::new();
@@ -89,6 +92,7 @@ pub async fn accept(driver: &Arc<Driver>, socket: Socket, addr: SocketAddr) -> O
         driver.wait_until_admitted(session.peer.id).await;
         Ok((session, received))
     };
+
     match rt::timeout_at(Instant::now() + HANDSHAKE_TIMEOUT, exchange).await? {
         Ok((session, early_data)) => Some((session, socket, early_data)),
         Err(handshake::HandshakeError::Rejected(_, message)) => {
@@ -215,6 +219,7 @@ pub async fn run(driver: Arc<Driver>, socket: Socket, session: Session, mut earl
         let write_state = WriteState { encryptor, total_sent: 0, out: Vec::new(), sent: 0 };
         Some((Mutex::new(write_state), Mutex::new(ReadState { decryptor, received: early_data })))
     };
+
     let stream = LinkStream { tcp: Tcp::new(socket, None), hub: driver.hub.clone(), encryption };
     let link_id = driver.next_link_id();
     let mut peer = Peer::new(link_id, member, Some(Box::new(stream)));
@@ -222,6 +227,7 @@ pub async fn run(driver: Arc<Driver>, socket: Socket, session: Session, mut earl
     let peer = Arc::new(peer);
     peer.last_received_ms.store(driver.clock_ms(), Ordering::Relaxed);
     driver.on_handshake(&peer, outbound).await;
+
     let mut reader = LinkReader { driver: driver.clone(), peer: peer.clone(), bytes };
     let reason = reader.run().await;
     log::debug!(server = &*peer.name, link = link_id; "link closed: {reason}");
@@ -244,6 +250,7 @@ impl LinkReader {
             if let Err(reason) = self.process_frames().await {
                 return reason;
             }
+
             let Some(stream) = peer.stream() else { return "link has no stream".into() };
             poll_fn(|context| {
                 peer.task.register(context.waker());
@@ -257,6 +264,7 @@ impl LinkReader {
                 log::warn!(server = &*peer.name; "peer reads too slowly; replacing the link");
                 return "peer reads too slowly".into();
             }
+
             self.bytes.reserve(if self.bytes.len() >= READ_SIZE { LARGE_READ_SIZE } else { READ_SIZE });
             match stream.try_read(&mut self.bytes) {
                 Ok(0) => return "closed by peer".into(),
@@ -283,6 +291,7 @@ impl LinkReader {
                     frame => peers.handle_frame(hub, &self.peer, frame, &mut turn),
                 }
             }
+
             let should_yield = turn.should_yield();
             self.driver.writer.finish_turn(turn).await;
             if should_yield {
@@ -295,6 +304,7 @@ impl LinkReader {
                 break;
             }
         }
+
         spawn_backlog_task(&self.driver, &self.peer);
         self.bytes.drain(..consumed);
         if self.bytes.is_empty() && self.bytes.capacity() > LARGE_READ_SIZE {

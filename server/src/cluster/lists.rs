@@ -333,6 +333,7 @@ pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
             turn.consume_budget(ENTRY_COST * channels.len());
             channels.retain(|channel| channel.name.starts_with(prefix));
             let is_exhausted = !next.has_wildcards() || channels.is_empty();
+
             for channel in &channels {
                 last = channel.name.clone();
                 if !next.matches(&channel.name) {
@@ -362,6 +363,7 @@ pub fn messages_after(patterns: Vec<Pattern>, hlc: u64) -> Listing<Page> {
                     break;
                 }
             }
+
             if is_exhausted {
                 last = "".into();
                 // Checked last, to include channels that were evicted during the scan.

@@ -203,6 +203,7 @@ impl Node {
             self.arbiter.handle_timeout(now.instant, jitter);
         }
         self.drain_events(now);
+
         let expired = self.awaiting_refutation.iter().filter(|(_, (_, until))| *until <= now.instant);
         let expired: Vec<Uuid> = expired.map(|(id, _)| *id).collect();
         for id in expired {

@@ -143,11 +143,13 @@ impl Replicas {
     pub fn end_snapshot(&mut self) -> (Vec<String>, Vec<String>) {
         let Some(received) = self.snapshot.take() else { return Default::default() };
         self.is_complete = true;
+
         let missing = |kind: TableKind, keys: Vec<String>| -> Vec<String> {
             keys.into_iter().filter(|key| !received.contains(&(kind, key.clone()))).collect()
         };
         let patterns = missing(TableKind::Interest, self.interest.keys().cloned().collect());
         let services = missing(TableKind::Services, self.services.keys().cloned().collect());
+
         for key in &patterns {
             self.interest.set(key, None);
         }

@@ -168,6 +168,7 @@ impl Peers {
             }
             self.list.write().push(peer.clone());
         }
+
         let now_us = self.clock_us(turn.now);
         // Later subscriptions wait for the new peer's confirmation, so only existing ones are at
         // risk.
@@ -207,6 +208,7 @@ impl Peers {
             }
             return;
         };
+
         turn.consume_budget(ROW_COST * rows.len().max(1));
         // Rows that have not been replicated yet must go to all peers.
         let (new, existing): (Vec<Row>, Vec<Row>) = rows.into_iter().partition(|row| tables.apply(row));
@@ -244,6 +246,7 @@ impl Peers {
                 rt::drop_in_background(std::mem::take(&mut *tables));
             }
         }
+
         let Replicas { interest, services, .. } = std::mem::take(&mut *peer.replicas.lock());
         self.withdraw(hub, peer, interest.keys(), services.keys());
         self.services.on_peer_lost(peer.key, hub, turn);
@@ -271,6 +274,7 @@ impl Peers {
         if !self.has_links() {
             return;
         }
+
         let mut rows = Vec::new();
         for pattern in hub.channels.interest.take() {
             let interest = local_interest(hub, &pattern);
@@ -415,6 +419,7 @@ impl Peers {
                     Some(snapshot) => snapshot.pending_heartbeat = Some(sent_us),
                     None => acknowledge(hub, peer, sent_us, turn),
                 }
+
                 let mut replicas = peer.replicas.lock();
                 let replica_digests = [
                     replicas.interest.digest(),
@@ -620,6 +625,7 @@ fn deliver(hub: &Hub, peer: &Arc<Peer>, batch: &frame::RemoteBatch<'_>, turn: &m
         deliver_range(hub, peer, batch, 0..batch.items.len(), turn);
         return;
     }
+
     let mut dedup = hub.dedup.lock();
     for segment in dedup.partition(batch.channel, &batch.keys, batch.items.len(), turn.now.instant) {
         if segment.receipt.is_some() {
@@ -657,6 +663,7 @@ fn deliver_range(
         idempotency_keys: &[],
         previous_position: batch.previous_position,
     };
+
     let audience = Audience { ungrouped: batch.ungrouped, groups: &batch.groups };
     let delivered = hub.channels.deliver(&messages, audience, turn);
     if let Some(hook) = hub.publish_hook.get() {

@@ -284,12 +284,14 @@ fn deliver_forwarded(
     if clients.is_empty() {
         return Err(no_such_client(hub, to));
     }
+
     let payload = payload.get();
     if validate_client_name(from).is_err()
         || matches!(payload, Payload::Json(raw) if Scanner::new(raw).value().is_err())
     {
         return Err(ProtocolError::new(Code::BadArgument, "invalid direct message"));
     }
+
     let at = Timestamp::from_unix_ms(*at_ms);
     let direct = DirectRef { from, origin, at: at.as_str(), payload };
     deliver_direct(&clients, direct, idempotency_key.as_deref(), |client| client.record_remote_sender(from_id), hub, turn)

@@ -270,11 +270,13 @@ impl ReplayFilter {
             window.last_used = self.clock;
             return if window.admit(header.sequence) { Ok(()) } else { Err(PacketError::Replayed) };
         }
+
         let started = started_ms(header.run_id).ok_or(PacketError::ClockSkew)?;
         let sent_ms = started.saturating_add(i64::from(header.seconds) * 1000);
         if sent_ms.abs_diff(unix_ms) > MAX_CLOCK_SKEW_MS as u64 {
             return Err(PacketError::ClockSkew);
         }
+
         if self.windows.len() >= MAX_SENDERS {
             let least_recent = self.windows.iter().min_by_key(|(_, w)| w.last_used).map(|(run_id, _)| *run_id);
             if let Some(run_id) = least_recent {

@@ -282,6 +282,7 @@ impl ServerManager {
             uptime_s: self.uptime_s(now),
             is_self: true,
         };
+
         let to_info = |status: &MemberStatus| {
             let Load { clients, max_clients, channels, uptime_s, .. } = status.load;
             let age_s = seconds(now.since(status.updated));
@@ -299,6 +300,7 @@ impl ServerManager {
                 is_self: false,
             }
         };
+
         let mut rows = vec![me];
         let members = self.members.lock();
         // Hide the previous incarnation of a restarted server.

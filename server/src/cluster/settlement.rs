@@ -172,6 +172,7 @@ impl LinkArbiter {
         if id == self.me {
             return;
         }
+
         let first_dial = if self.is_decider(id) { now } else { now + FALLBACK_DIAL_DELAY };
         let new_state = |is_dialing| PeerState {
             addr: member.peer_addr,
@@ -225,6 +226,7 @@ impl LinkArbiter {
             }
             return;
         };
+
         peer.is_dialing &= !outbound;
         if is_decider {
             match peer.active {
@@ -274,6 +276,7 @@ impl LinkArbiter {
             self.links.remove(&other);
             self.actions.push_back(Action::Close { link: other, reason: LinkCloseReason::Replaced });
         }
+
         peer.reported_dead = false;
         peer.reported_suspect = false;
         peer.reported_conflict = None;
@@ -292,6 +295,7 @@ impl LinkArbiter {
             self.peers.remove(&id);
             return;
         }
+
         peer.back_off(now, earliest);
         // If another link came up meanwhile, there is nothing to report.
         if peer.active.is_some() || !peer.pending.is_empty() {

@@ -113,11 +113,13 @@ impl Driver {
             fatal_conflict: Mutex::default(),
             conflict_detected: Event::new(),
         });
+
         // Publish the load immediately. Peers redirect no clients to a server with unknown load,
         // and without its own limit this server would consider itself full.
         let load = health::measure_load(&driver, 0, now);
         servers.set_load(load);
         driver.with_node(|node, now| node.set_load(now, load));
+
         rt::spawn(tasks::accept_links(driver.clone(), Acceptor::new(tcp)?));
         rt::spawn(tasks::receive_gossip(driver.clone()));
         rt::spawn(tasks::run_timers(driver.clone()));
@@ -259,6 +261,7 @@ impl Driver {
         let mut turn = TurnContext::new(Now::read());
         self.servers.peers.send_leaving(&mut turn);
         self.writer.finish_turn(turn).await;
+
         let links: Vec<_> = self.links.lock().values().cloned().collect();
         for peer in links {
             if peer.outbox.close(false, |_| {}) == PushResult::Flush {
@@ -266,6 +269,7 @@ impl Driver {
                 self.writer.flush(&remote);
             }
         }
+
         loop {
             let link_closed = self.link_closed.listen();
             if self.links.lock().is_empty() {
@@ -293,11 +297,13 @@ impl Driver {
         let mut node = self.node.lock();
         let old_deadline = node.deadline();
         f(&mut node, now);
+
         let mut members_changed = false;
         while let Some(effect) = node.poll() {
             members_changed |= matches!(effect, Effect::MemberUp(_) | Effect::MemberDown { .. });
             self.apply(effect, &mut turn);
         }
+
         self.servers.set_gossip_traffic(node.traffic());
         if members_changed {
             self.servers.set_members(member_statuses(&node, now));
@@ -323,6 +329,7 @@ impl Driver {
             }
             _ => return log::debug!(from:% = from, error:% = error; "rejected a packet"),
         };
+
         let mut last_warning = self.last_warning.lock();
         if last_warning.is_none_or(|last| now.instant.saturating_duration_since(last) >= WARNING_INTERVAL) {
             *last_warning = Some(now.instant);

@@ -109,6 +109,7 @@ impl Resolver {
         let secrets = self.secrets();
         let lan = self.resolve("lan", false, values::boolean, bool::to_string);
         let remote_seed = join.iter().find(|addr| addr.is_remote()).cloned();
+
         // Peers on other machines must be able to connect back to this server.
         let ip = if lan || remote_seed.is_some() { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
         let default_addr = SocketAddr::from((ip, DEFAULT_PEER_PORT));
@@ -174,6 +175,7 @@ fn parse_join_addr(text: &str) -> ParseResult<JoinAddr> {
         )
     };
     let parse_port = |port: &str| port.parse().ok().filter(|port| *port != 0);
+
     // An IPv6 address contains colons, so it needs brackets if a port follows.
     let (host, port) = if let Some(rest) = text.strip_prefix('[') {
         let (host, after) = rest.split_once(']').ok_or_else(invalid)?;
@@ -192,6 +194,7 @@ fn parse_join_addr(text: &str) -> ParseResult<JoinAddr> {
             None => (text, DEFAULT_PEER_PORT),
         }
     };
+
     let ip: Option<IpAddr> = host.parse().ok();
     if ip.is_some_and(|ip| ip.is_unspecified() || ip.is_multicast()) {
         return Err(format!("{} is not a unicast address; specify the address of one server", quote(text)));
@@ -231,12 +234,14 @@ fn read_secrets(path: &Path) -> ParseResult<Vec<Secret>> {
             mode & 0o777
         ));
     }
+
     let mut bytes = Vec::new();
     file.take(MAX_SECRET_FILE_BYTES + 1).read_to_end(&mut bytes).map_err(read_error)?;
     if bytes.len() as u64 > MAX_SECRET_FILE_BYTES {
         return Err(format!("{path_text} is too large for a secret file: the limit is 64KiB"));
     }
     let text = String::from_utf8(bytes).map_err(|_| format!("{path_text} is not UTF-8"))?;
+
     let mut secrets = Vec::new();
     for (index, line) in text.lines().enumerate() {
         let line = line.trim();

@@ -73,6 +73,7 @@ impl Resolver {
             ));
             self.temporary_dir = Some(base.clone());
         }
+
         // A named server gets its own subdirectory, so that it finds its data regardless of start
         // order.
         let default_dir = if name.is_default { base } else { base.join(&name.value) };

@@ -87,6 +87,7 @@ pub fn collect(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Re
             None => {}
         }
     }
+
     raw.warnings.extend(environment.iter().filter_map(|(key, _)| typo_warning(key.to_str()?)));
     if let Some(config) = config {
         let path = Path::new(&config.text);
@@ -101,6 +102,7 @@ pub fn collect(matches: &ArgMatches, environment: &[(OsString, OsString)]) -> Re
             }
         }
     }
+
     if errors.is_empty() {
         Ok(raw)
     } else {

@@ -36,6 +36,7 @@ impl Resolver {
         let client_ca = self.resolve_path("tls-client-ca");
         let (is_self_signed, is_required) = (keywords.contains(&SELF_SIGNED), keywords.contains(&REQUIRED));
         let is_nats_first = keywords.contains(&NATS_FIRST);
+
         if is_self_signed && certificate.is_some() {
             self.reject(
                 "tls",
@@ -58,6 +59,7 @@ impl Resolver {
             }
             return None;
         }
+
         let files = certificate.map(|certificate| TlsFiles {
             // Without `--tls-key`, the certificate file must also contain the key.
             key: key.unwrap_or_else(|| certificate.clone()),

@@ -74,6 +74,7 @@ pub fn rotate_secret(selector: &ServerSelector, store: &StoreConfig, out: &mut i
         Some(address) => Box::new(Postgres::open_existing(address.clone(), "hubbubd-rotate-secret")?),
         None => Box::new(Sqlite::open_existing(&sqlite_dir(selector, store, "pass that URL as --store")?)?),
     };
+
     let mut secret = [0_u8; 32];
     getrandom::fill(&mut secret).map_err(anyhow::Error::msg)?;
     let mut transaction = database.begin(Durability::Sync, &[])?;

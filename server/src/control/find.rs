@@ -35,10 +35,12 @@ pub fn find(selector: &ServerSelector) -> anyhow::Result<Target> {
     if selector.is_exact || !has_filter && matches!(pid_file::probe(&selector.pid_file)?, PidFileState::Running(_)) {
         return Ok(Target::PidFile(selector.pid_file.clone()));
     }
+
     let path = &selector.run_dir.value;
     let context = || format!("cannot read the runtime directory {}", path.display());
     let Some(run_dir) = RuntimeDir::open_existing(path).with_context(context)? else { return Ok(default_target()) };
     let mut running = run_dir.running().with_context(context)?;
+
     let is_match = |filter: &Option<String>, value: &str| {
         filter.as_ref().is_none_or(|filter| filter.eq_ignore_ascii_case(value))
     };

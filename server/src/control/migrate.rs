@@ -108,6 +108,7 @@ pub fn migrate_from(
     if channels == 0 {
         bail!("{store} contains no Hubbub data; check the database URL");
     }
+
     if old.as_ref().is_some_and(|old| old.origin() == postgres.origin()) && has_own_database(&db_dir)? {
         let file = path.display();
         // The file may instead be stale, if the servers later returned to PostgreSQL. Only link
@@ -118,6 +119,7 @@ pub fn migrate_from(
         writeln!(out, "nothing copied: this hub already uses {file}")?;
         return link_directories(&other_dirs, &db_dir, out);
     }
+
     if !postgres.watch()?.incoming(1)?.is_empty() {
         bail!("{store} has pending messages from hubbub_publish; stop the publishing applications and run a server until hubbub.incoming is empty");
     }

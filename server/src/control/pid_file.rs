@@ -96,6 +96,7 @@ impl PidFile {
                 "the file contains something other than a process ID; remove it or choose another path",
             ));
         }
+
         // Remove stale addresses left by a crashed server.
         let _ = fs::remove_file(ready_info_path(path));
         file.set_len(0)?;

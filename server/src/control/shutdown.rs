@@ -59,6 +59,7 @@ pub fn shutdown(selector: &ServerSelector, all: bool, timeout: Duration, out: &m
         },
         None => return Ok(code),
     };
+
     let others = running.iter().filter(|server| in_cluster(server, cluster) && server.pid_file != absolute);
     if all {
         for server in others {
@@ -106,6 +107,7 @@ fn stop_server(pid_file: &Path, timeout: Duration, out: &mut impl Write) -> anyh
     if on_terminal && started.elapsed() >= PROGRESS_INTERVAL {
         eprintln!();
     }
+
     if exited {
         writeln!(out, "hubbubd (pid {pid}) stopped")?;
         return Ok(EXIT_STOPPED);

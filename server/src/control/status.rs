@@ -106,6 +106,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
             return Ok(ServerStatus { report, text, code: EXIT_NOT_RUNNING });
         }
     };
+
     let response = match &holder.ready_info {
         None => Err(anyhow!("the server is still starting")),
         Some(info) => {
@@ -115,6 +116,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
             request_stats(info.client_addr, token.as_deref().map(str::trim))
         }
     };
+
     let mut text = format!("pid       {}\n", holder.pid);
     if let Some(info) = &holder.ready_info {
         text += &format!("name      {}\naddress   {}\n", escape_text(&info.name), info.client_addr);
@@ -144,6 +146,7 @@ fn query_status(pid_file: &Path) -> io::Result<ServerStatus> {
         }
         Err(error) => text += &format!("problem   {error:#}\n"),
     }
+
     let code = if response.is_ok() { EXIT_RUNNING } else { EXIT_NOT_RESPONDING };
     let (stats, problem) = match response {
         Ok(stats) => (stats, None),
@@ -184,11 +187,13 @@ fn request_stats(addr: SocketAddr, token: Option<&str>) -> anyhow::Result<Option
         }
         _ => anyhow!("no response from {addr}: {error}"),
     };
+
     let mut stream = TcpStream::connect_timeout(&on_loopback(addr), RESPONSE_TIMEOUT).map_err(no_response)?;
     stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
     let login = token.map(|token| format!("{}\n", json!({ "op": "login", "token": token })));
     let request = login.unwrap_or_default() + "{\"op\":\"stats\",\"id\":1}\n";
     stream.write_all(request.as_bytes()).map_err(no_response)?;
+
     let mut lines = BufReader::new(DeadlineReader { stream: &stream, deadline }.take(MAX_RESPONSE_BYTES));
     let mut line = String::new();
     loop {

@@ -252,6 +252,7 @@ impl Upload {
         let tenant_total = in_flight_bytes.get(&self.tenant.id).unwrap_or(&0) + bytes;
         // Exclude the tenant's own usage, so that a single file can use its entire quota.
         let other_tenants = used + bytes - tenant_total;
+
         if used + bytes > capacity || !self.tenant.may_hold(tenant_total, other_tenants, capacity) {
             // If this is the only upload, a retry would fail as well.
             return Err(if used == self.written {
@@ -260,6 +261,7 @@ impl Upload {
                 quota::exceeded("concurrent uploads")
             });
         }
+
         in_flight_bytes.insert(self.tenant.id, tenant_total);
         self.written += bytes;
         Ok(())

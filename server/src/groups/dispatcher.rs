@@ -231,11 +231,13 @@ impl Dispatcher {
         let result = self.engine.store.transact_relaxed(move |sql| round.write(sql)).await;
         self.has_failed = result.is_err();
         let mut turn = TurnContext::new(Now::read());
+
         for (index, completion) in completions.iter_mut().enumerate() {
             if let Some(on_commit) = completion.on_commit.take() {
                 on_commit(result.as_ref().map(|outcome| outcome.lease_valid[index]).map_err(Clone::clone), &mut turn);
             }
         }
+
         let Ok(RoundResult { discarded, claimed, .. }) = result else {
             self.server.hub.groups.deliveries.restore_completions(completions);
             return self.writer.finish_turn(turn).await;
@@ -247,6 +249,7 @@ impl Dispatcher {
                 "discarded failed jobs: the group owner's dead-letter quota is exhausted"
             );
         }
+
         let hints = completions.iter().filter_map(|completion| match completion.disposition {
             Disposition::Ack => None,
             Disposition::Retry(_) | Disposition::Release => Some(Hint::Queue(completion.job.group.id)),

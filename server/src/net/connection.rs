@@ -237,6 +237,7 @@ pub fn start(writer: &Arc<Writer>, port: &Arc<Port>, stream: Box<dyn Stream>, ad
         let _ = writer.submit(turn);
         return;
     };
+
     let handler = ConnectionHandler {
         writer: writer.clone(),
         protocol,
@@ -265,6 +266,7 @@ impl ConnectionHandler {
             let linger_timeout = if self.hub().is_draining() { DRAIN_LINGER } else { LINGER };
             let client = self.client.clone();
             drop(self);
+
             if !reached_eof {
                 Box::pin(linger(&client, Instant::now() + linger_timeout)).await;
             }
@@ -284,6 +286,7 @@ impl ConnectionHandler {
             if self.protocol.is_finished() || !self.client.outbox.is_open() {
                 break;
             }
+
             let wake_reason = if self.protocol.is_blocked() {
                 let protocol = &self.protocol;
                 Box::pin(wait_until(&self.client, || !protocol.is_blocked())).await;
@@ -307,6 +310,7 @@ impl ConnectionHandler {
             if !self.client.outbox.is_open() {
                 break;
             }
+
             let (status, congested, flush) = self.run_turn(wake_reason);
             flush.wait(&self.writer).await;
             if let ReadStatus::Closed(reason) = status {
@@ -317,6 +321,7 @@ impl ConnectionHandler {
                 Box::pin(rt::sleep(PUBLISHER_PAUSE)).await;
             }
         }
+
         // The hub has not been notified yet if it was the writer that detected the failure.
         Box::pin(self.disconnect("connection reset")).await;
         false
@@ -358,6 +363,7 @@ impl ConnectionHandler {
             _ => self.writer.begin_turn(),
         };
         turn.start_timing();
+
         let buffered = self.unread.capacity();
         let mut bytes_read = 0;
         let mut status = ReadStatus::Open;
@@ -373,6 +379,7 @@ impl ConnectionHandler {
             let is_deferred = std::mem::take(&mut this.is_deferred);
             this.is_paused = turn.should_yield() || is_deferred || this.protocol.is_blocked();
         });
+
         // Throttle only bulk senders, since their messages are what fills the outboxes.
         let congested = flush.congested && (self.is_paused || bytes_read >= READ_SIZE / 2);
         (status, congested, flush)
@@ -431,6 +438,7 @@ impl ConnectionHandler {
             let consumed = self.run_commands(turn, Input::Owned(&received), bytes_read);
             (result, received.into_remainder(consumed))
         };
+
         if !unread.is_empty() && self.protocol.needs_quick_ack() {
             if let Some(stream) = self.client.stream() {
             stream.quick_ack();
@@ -443,6 +451,7 @@ impl ConnectionHandler {
             self.unread = Vec::new();
             self.hub().close(&self.client, CloseReason::Error(memory::exhausted_error()), turn);
         }
+
         *bytes_read = *result.as_ref().unwrap_or(&0);
         match result {
             Ok(0) => ReadStatus::Closed(CLOSED_BY_CLIENT),
@@ -460,6 +469,7 @@ impl ConnectionHandler {
             return 0;
         }
         self.hub().counters.bytes_in.add(bytes_read as u64);
+
         if turn.is_limited() && input.unread().len() > MAX_CARRY_OVER {
             // Under overload, only short inputs are processed immediately.
             self.is_deferred = true;
@@ -487,6 +497,7 @@ impl ConnectionHandler {
                 }
             }
         }
+
         let consumed = self.protocol.on_data(turn, input);
         let Some(next) = self.protocol.successor() else { return consumed };
         self.protocol = next;

@@ -83,6 +83,7 @@ impl Listener {
         #[cfg(target_os = "linux")]
         socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
         socket.listen(BACKLOG)?;
+
         let acceptor = Acceptor::new(socket.into())?;
         let (lingering, log_limit) = (Arc::default(), LogLimit::default());
         Ok(Listener { acceptor, spare_fd: open_spare_fd(), lingering, log_limit, tls: None })
@@ -123,11 +124,13 @@ impl Listener {
             };
             return connection::start(writer, port, stream, addr);
         }
+
         writer.hub.counters.clients_rejected.add(1);
         if let Some(left_out) = self.log_limit.try_acquire(Instant::now()) {
             let reason = if is_low_on_memory { "low on memory" } else { "full" };
             log::warn!(addr:% = addr, clients = writer.sockets.count(), left_out; "client rejected: the server is {reason}");
         }
+
         let reason = if is_low_on_memory {
             "this server is low on memory; try again later".to_owned()
         } else {
@@ -136,6 +139,7 @@ impl Listener {
         if !send_rejection(socket.get_ref(), port.format, reason) {
             return;
         }
+
         if self.lingering.fetch_add(1, Ordering::Relaxed) < MAX_LINGERING {
             let lingering = self.lingering.clone();
             rt::spawn(async move {
@@ -158,6 +162,7 @@ impl Listener {
         if matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset) {
             return;
         }
+
         hub.counters.clients_rejected.add(1);
         log::warn!(error:% = error; "cannot accept connection");
         if self.spare_fd.take().is_some() {
@@ -166,6 +171,7 @@ impl Listener {
             }
             self.spare_fd = open_spare_fd();
         }
+
         rt::sleep(ACCEPT_BACKOFF).await;
         if self.spare_fd.is_none() {
             self.spare_fd = open_spare_fd();

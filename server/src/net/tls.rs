@@ -75,6 +75,7 @@ impl TlsAcceptor {
             if !is_stable || version == loaded {
                 continue;
             }
+
             loaded = version;
             let files = self.files.clone();
             match rt::unblock(move || files.load()).await {
@@ -124,6 +125,7 @@ impl MaybeTlsStream {
             // Defer the handshake to the next read, which is scheduled as long-running work.
             return Err(ErrorKind::WouldBlock.into());
         }
+
         let _ = self.session.set(None);
         if first.is_some() && self.tls.is_required && !self.addr.ip().to_canonical().is_loopback() {
             let local_addr = self.tcp.local_addr().map_or_else(|_| "HOST:PORT".to_owned(), |addr| addr.to_string());
@@ -231,6 +233,7 @@ impl Session {
             // Send any handshake data that was blocked earlier.
             self.flush(tcp)?;
         }
+
         let initial_len = buffer.len();
         if self.read_closed.is_none() {
             let mut ciphertext = CIPHERTEXT_BUFFER.take();
@@ -256,6 +259,7 @@ impl Session {
                 tcp.quick_ack();
             }
         }
+
         match (buffer.len() - initial_len, self.read_closed) {
             (0, None) => Err(ErrorKind::WouldBlock.into()),
             (0, Some(result)) => result.map(|()| 0).map_err(Into::into),
@@ -292,6 +296,7 @@ impl Session {
             // Only a close message is written this early, and the client could not decrypt it.
             return Err(ErrorKind::BrokenPipe.into());
         }
+
         self.flush(tcp)?;
         let mut remaining: SmallVec<[IoSlice<'_>; 4]> = slices.iter().copied().collect();
         let (mut remaining, mut accepted) = (&mut remaining[..], 0);
@@ -327,6 +332,7 @@ impl Session {
         if !self.tls.is_handshaking() {
             return tcp.poll_readable(context);
         }
+
         if self.handshake_slot.is_none() {
             if self.tls.wants_write() {
             ready!(tcp.poll_writable(context));
@@ -334,6 +340,7 @@ impl Session {
             ready!(tcp.poll_readable(context));
             }
         }
+
         let slot = self.handshake_slot.get_or_insert_with(|| Box::pin(rt::acquire_time_slice()));
         ready!(slot.as_mut().poll(context));
         self.handshake_slot = None;

@@ -141,11 +141,13 @@ impl Writer {
             turn.charge_elapsed();
         }
         self.cycle_work.fetch_add(turn.work(), Ordering::Relaxed);
+
         let (bytes, congested, started) = (turn.bytes_queued, turn.congested, turn.now.instant);
         let dirty = turn.into_dirty();
         if dirty.is_empty() {
             return PendingFlush { ticket: None, congested };
         }
+
         let [priority, _] = &self.queues;
         let cycle = priority.add(dirty, bytes, started, true);
         let (is_bulk, cycle) = match cycle {
@@ -185,10 +187,12 @@ impl Writer {
         loop {
             let (DirtyOutboxes { clients, peers }, started) = poll_fn(|context| queue.poll_take(context)).await;
             self.begin_cycle(Now::read().unix_ms);
+
             // Flush peers first, since their messages have an extra hop.
             for peer in &peers {
                 self.flush(peer);
             }
+
             let (mut recipients, mut bytes) = (0, 0);
             for client in &clients {
                 if recipients >= SLICE_RECIPIENTS || bytes >= SLICE_BYTES {
@@ -198,6 +202,7 @@ impl Writer {
                 recipients += 1;
                 bytes += self.flush(client);
             }
+
             queue.complete_cycle();
             if let Some(started) = started {
             self.hub.counters.delivery_latency.observe(started.elapsed());
@@ -218,6 +223,7 @@ impl FlushQueue {
         {
             return Err(dirty);
         }
+
         state.bytes += bytes;
         let is_first = state.dirty.is_empty();
         if is_first {
@@ -387,6 +393,7 @@ impl Writer {
                 // Yield first, since thousands of recipients may be draining concurrently.
                 rt::acquire_time_slice().await;
             }
+
             // Attempt a write even after the deadline. The kernel reports writability only when
             // much of the send buffer is free, and a slow reader may have freed less.
             let before = (chunk.remaining(), stream.bytes_sent());

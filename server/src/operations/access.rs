@@ -79,6 +79,7 @@ fn parse_rules(command: &Command<'_>, max: usize) -> Result<Option<Vec<Rule>>> {
     if texts.clone().nth(max).is_some() {
         return Err(too_many_rules(max));
     }
+
     let mut rules: Vec<Rule> = texts.map(str::parse).collect::<Result<_>>()?;
     if rules.is_empty() && command.value("can").is_some() {
         // Probably an unset variable in a script. Do not treat it as unrestricted.
@@ -125,6 +126,7 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
     if name.eq_ignore_ascii_case(EVERYONE) || name.starts_with(ANONYMOUS_PREFIX) {
         return Err(ProtocolError::new(Code::BadName, format!("{name} is reserved and cannot be an account name")));
     }
+
     let action = command.choice("action", &["add", "change", "delete"])?;
     if action == Some("delete") {
         return commit_as_admin(call, text_reply(format!("deleted {name}")), move |context, cache, changes| {
@@ -170,6 +172,7 @@ pub(super) fn account(call: Call<'_>) -> Result<Outcome> {
         changes.accounts.insert(key, Some(account));
         Ok(changes)
     };
+
     match command.text("password")? {
         None => commit(call.into_context(), reply, move |context| plan(context, None)),
         Some(password) => {
@@ -245,6 +248,7 @@ pub(super) fn password(call: Call<'_>) -> Result<Outcome> {
         return Err(ProtocolError::new(Code::NotAllowed, "log in with your password to change it"));
     }
     let password = call.command.required("password")?;
+
     commit_with_password(&password, call, text_reply("changed your password".to_owned()), move |context, hash| {
         let mut account = find_account(&context.access.cache(), &name)?.clone();
         let mut changes = Changes::default();
@@ -380,6 +384,7 @@ fn set_rule(call: Call<'_>, access: Option<Access>) -> Result<Outcome> {
     if access.is_some() && subject.pattern.split(['.', '/']).any(|level| level == "+") {
         return Err(ProtocolError::new(Code::BadChannel, "rules do not use MQTT wildcards; write a/+/# as a.*.>"));
     }
+
     let text = hubbub_shared::access::describe_change(&grantee, &subject, access);
     commit_as_admin(call, text_reply(text), move |_, cache, changes| {
         if !grantee.eq_ignore_ascii_case(EVERYONE) {
@@ -408,6 +413,7 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
         Some(account) if !server.access.is_admin(login) => Some(Cow::Owned(account.to_string())),
         _ => None,
     });
+
     let is_own =
         grantee.is_some() && own_account.as_deref().zip(grantee.as_deref()).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
     if !is_own {
@@ -416,6 +422,7 @@ pub(super) fn access(call: Call<'_>) -> Result<Outcome> {
     if let Some(grantee) = grantee.as_deref().filter(|grantee| !grantee.eq_ignore_ascii_case(EVERYONE)) {
         find_account(&server.access.cache(), grantee)?;
     }
+
     let Some(permission) = command.text("right")? else { return list(call, grantee.map(Cow::into_owned)) };
     let permission = match permission.parse::<Access>()? {
         Access::Read => Permission::Read,
@@ -448,6 +455,7 @@ fn build_list(access: &crate::access::AccessControl, account: Option<&str>, last
     let format_time = |at_ms: i64| Timestamp::from_unix_ms(at_ms).to_string();
     let cache = access.cache();
     let mut reply = AccessReply::default();
+
     for Account { name, role, password, .. } in cache.accounts().filter(|entry| is_included(&entry.name)) {
         let role = role.as_str().to_owned();
         reply.accounts.push(AccountInfo { name: name.clone(), role, password: password.is_some() });
@@ -465,6 +473,7 @@ fn build_list(access: &crate::access::AccessControl, account: Option<&str>, last
     for (target, Ban { until_ms, reason }) in cache.bans().filter(|(target, _)| is_included(target)) {
         reply.bans.push(BanInfo { whom: target.to_owned(), until: until_ms.map(format_time), reason: reason.clone() });
     }
+
     let to_info = |(grantee, rule): (String, Rule)| RuleInfo {
         who: grantee,
         access: rule.access,
@@ -479,6 +488,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
     let name = command.required("name")?;
     validate_client_name(&name)?;
     let reason = validate_short_text(&command.text("reason")?.unwrap_or_default(), "a reason")?;
+
     let mut clients = server.hub.clients.find(&name);
     if server.access.is_account(&name) {
         // An account's connections may use other display names.
@@ -490,6 +500,7 @@ pub(super) fn kick(call: Call<'_>) -> Result<Outcome> {
         let message = format!("no client named {name} is connected to this server; use clients to list them");
         return Err(ProtocolError::new(Code::NoSuchClient, message));
     }
+
     let reason = if reason.is_empty() { "an admin closed your connection".to_owned() } else { reason };
     audit::access_changed(call.caller.client()?, &format!("client/{name}"), "kicked");
     for client in &clients {
@@ -524,6 +535,7 @@ pub(super) fn ban(call: Call<'_>) -> Result<Outcome> {
             format!("banning {target} would lock out you or the operator; ban an account or a different address");
         return Err(ProtocolError::bad_argument(message));
     }
+
     let reason = validate_short_text(&call.command.text("reason")?.unwrap_or_default(), "a reason")?;
     let until_ms = parse_expiry(call.command, "for", call.turn.now.unix_ms)?;
     let until =

@@ -74,6 +74,7 @@ impl super::Server {
         let undoable = if subscriptions.len() > 1 { subscriptions } else { &[] };
         let previous: Vec<_> = undoable.iter().filter_map(|subscription| client.replaced_by(subscription)).collect();
         turn.consume_budget(subscriptions.len() * (SUBSCRIBE_COST + client.subscription_count()));
+
         for (n, subscription) in subscriptions.iter().enumerate() {
             let mut subscription = subscription.clone();
             if let (Some(name), None) = (subscription.group.clone(), subscription.consumer_config) {
@@ -119,6 +120,7 @@ pub(super) fn subscribe(call: Call<'_>) -> Result<Outcome> {
             Box::new(move |ctx| add_subscriptions(ctx, patterns, group, consumer_config)),
         );
     }
+
     if since.is_some() {
         if group.is_some() {
             return Err(ProtocolError::bad_argument(
@@ -245,6 +247,7 @@ pub(super) fn unsubscribe(call: Call<'_>) -> Result<Outcome> {
         let message = format!("not subscribed to {pattern}; use whoami to list your subscriptions");
         return Err(ProtocolError::new(Code::NotSubscribed, message));
     }
+
     for pattern in &patterns {
         hub.channels.unsubscribe(client, pattern);
     }
@@ -295,6 +298,7 @@ pub(super) fn history(call: Call<'_>) -> Result<Outcome> {
     if call.command.value("after").is_some() {
         return transfer::history_page(call, channel, limit);
     }
+
     let (mut local, lookup) = lists::history(&call.server.hub, &channel, limit, since, call.turn);
     // Events about a server are published and stored on that server only.
     let include_peers = !is_server_local(&channel) && !super::durable::is_in_shared_database(&channel, &call.server.hub);

@@ -49,6 +49,7 @@ impl Server {
         let is_reserved = self.access.check_name(&name, client.login().as_deref())?;
         hub.clients.rename(&client, name.clone(), is_reserved)?;
         let old = std::mem::replace(&mut caller.name, name);
+
         let mut recipients: BTreeMap<u64, Arc<Client>> = BTreeMap::new();
         let mut scan_budget = MAX_SCANNED;
         for subscription in client.subscriptions() {
@@ -70,6 +71,7 @@ impl Server {
             }
         }
         turn.consume_budget(ENTRY_COST * (MAX_SCANNED - scan_budget));
+
         recipients.remove(&client.key);
         let notice = format!("{old} is now {}", caller.name);
         for recipient in recipients.values().take(MAX_NOTIFIED) {
@@ -154,6 +156,7 @@ fn resolve_name(call: &Call<'_>, name: &str) -> Result<Connections> {
             first
         }
     };
+
     if local_owner.is_some_and(|other| other != owner) {
         local.clear();
     }
@@ -180,6 +183,7 @@ fn collect_successes<T: DeserializeOwned>(local: Option<Result<T>>, gathered: &m
             Err(error) => last_error = Some(error),
         }
     }
+
     if successes.is_empty() {
         let timed_out = || {
             let message = format!("{} did not respond in time", gathered.missing.join(", "));
@@ -196,6 +200,7 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
     let server = qualified_name.split_once('@').map(|(_, server)| server.to_owned());
     let local = questions::whois(&local, &call.server.hub, call.turn).map(Ok);
     let (access, login) = (call.server.access.clone(), call.caller.login.clone());
+
     scatter_gather(call.into_context(), &PeerRequest::Whois { name }, remote, move |mut gathered| {
         let mut rows: Vec<ClientInfo> = collect_successes(local, &mut gathered)?;
         let connections = rows.iter().filter_map(|row| row.connections).sum();
@@ -205,6 +210,7 @@ pub(super) fn whois(call: Call<'_>) -> Result<Outcome> {
             Reverse((is_requested, row.connected_at.clone()))
         };
         rows.sort_by_cached_key(rank);
+
         let mut latest = rows.swap_remove(0);
         latest.channels.retain(|name| access.can_see(login.as_deref(), SubjectKind::Channel, name));
         latest.connections = Some(connections).filter(|connections| *connections > 1);
@@ -222,6 +228,7 @@ pub(super) fn clients(call: Call<'_>) -> Result<Outcome> {
         return Err(ProtocolError::new(Code::TooLarge, message));
     }
     let limit = command.number("limit")?.map_or(DEFAULT_LIST_ROWS, |n| n.min(MAX_LIST_ROWS as u64) as usize);
+
     let request = PeerRequest::Clients { state: state.to_owned(), matching: matching.clone(), limit };
     gather_list(call, request, |visibility| lists::clients(state, matching, limit, visibility), scope != Some("server"), None)
 }
@@ -230,6 +237,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     let to = call.command.required("to")?;
     let payload = payload(call.command, "data").ok_or_else(|| call.command.missing_argument("data"))?;
     check_size(payload, None, &call.server.hub.limits)?;
+
     let is_offline = |connections: &Result<Connections>| match connections {
         Err(error) => error.code == Code::NoSuchClient,
         // Some connections, such as HTTP streams and scripts, do not receive direct messages.
@@ -245,6 +253,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
     if is_offline(&connections) && call.server.access.is_account(account) && is_offline_everywhere() {
         return offline::store(call.into_context(), account, payload, idempotency_key);
     }
+
     let Connections { name, local, remote } = connections?;
     let (hub, client) = (&call.server.hub, call.caller.client()?.clone());
     hub.counters.messages_in.add(1);
@@ -259,6 +268,7 @@ pub(super) fn msg(call: Call<'_>) -> Result<Outcome> {
         let mut no_responses = GatheredResponses { hub, responses: Vec::new(), missing: Vec::new(), turn: call.turn };
         return direct_reply(local, &mut no_responses, &client).map(Outcome::Reply);
     }
+
     let fallback =
         call.server.access.is_account(account).then(|| (account.to_owned(), payload.to_buf(), idempotency_key.clone()));
     let request = PeerRequest::Direct(ForwardedDirect {

@@ -157,10 +157,12 @@ impl Server {
         if !skip_busy {
             services.fail_all(&hub.draining_error(), hub, turn);
         }
+
         for client in hub.clients.all() {
             if skip_busy && (services.is_busy(&client) || hub.groups.deliveries.has_in_flight(&client)) {
                 continue;
             }
+
             let alternatives = cluster.drain_targets();
             // Clients can reconnect sooner if another server is available.
             let (advice, retry_ms) = match alternatives.first() {
@@ -374,6 +376,7 @@ pub fn scatter_gather(
         let responses = GatheredResponses { hub: &server.hub, responses: Vec::new(), missing: targets.missing, turn };
         return finish(responses).map(Outcome::Reply);
     }
+
     let json = serde_json::to_string(request).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
     let timeout = request.timeout(ctx.server.cluster.peer_timeout);
     send_peer_request(ctx, &json, targets, timeout, |responses| finish(responses).map(GatherOutcome::Reply))?;
@@ -450,6 +453,7 @@ pub(super) fn merge_lists<L: Merge + Default>(
     let client = ctx.caller.client.clone();
     let visibility = Visibility::new(&ctx.server.access, ctx.caller.login.clone());
     let request = request.filtered(&visibility);
+
     scatter_gather(ctx, &request, targets, move |mut gathered| {
         let mut errors = gathered.responses.iter().filter_map(|response| response.as_ref().err());
         // A list from memory alone may be incomplete, because the database also holds messages from
@@ -457,18 +461,21 @@ pub(super) fn merge_lists<L: Merge + Default>(
         if let Some(error) = errors.find(|error| error.code == Code::Storage) {
             return Err(error.clone());
         }
+
         for response in gathered.responses.iter().flatten() {
             if let Err(error) = lists::merge(&mut list, response) {
                 log::warn!("cannot decode a partial list: {error}");
                 gathered.missing.push(gathered.hub.name.clone());
             }
         }
+
         // This server's ACLs are authoritative: those of another server may lag behind.
         if let Some(list) = &mut list {
             // Read access to a channel includes seeing its subscribers.
             let is_subscriber = |kind| kind == SubjectKind::Person && channel.is_some();
             list.retain(&|kind, name| is_subscriber(kind) || visibility.includes(kind, name));
         }
+
         match (list, channel) {
             (None, Some(channel)) if gathered.missing.is_empty() => Err(no_such_channel(&channel)),
             (list, _) => {

@@ -155,6 +155,7 @@ impl DurableBatch {
         if self.session.is_some() && self.segments.is_empty() {
             return Err(ProtocolError::new(Code::NameTaken, "the session was taken over or deleted"));
         }
+
         hub.groups.notify_new_jobs(&self.groups);
         let items: Vec<Item<'_>> = self.messages.iter().map(|(_, record)| record.item).collect();
         for Segment { messages, is_duplicate, first_seq, first_id, previous_position } in &self.segments {
@@ -175,6 +176,7 @@ impl DurableBatch {
             } else {
                 deliver(hub, &self.channel, &publisher, &items[messages.clone()], turn)?
             };
+
             if !keys.is_empty() {
                 let receipt = PublishReceipt { origin: hub.channels.tail.origin().cloned(), published };
                 let mut dedup = hub.dedup.lock();
@@ -188,6 +190,7 @@ impl DurableBatch {
                     );
                 }
             }
+
             self.reply(messages, published, hub, turn);
             if let Some(result_tx) = &self.result_tx {
                 let _ = result_tx.try_send(Ok(Some(published)));
@@ -272,6 +275,7 @@ impl WriteOp for DurableBatch {
                 return Ok(());
             }
         }
+
         let name = &self.channel.name;
         if !transaction.channel_state(name)?.is_durable {
             // Store the retention, or a server without the rule would treat the channel as
@@ -304,6 +308,7 @@ impl WriteOp for DurableBatch {
             if index < duplicates_end {
                 continue;
             }
+
             let position = self.first_id.after(index).hlc;
             let record = store::Record {
                 hlc: position,
@@ -329,6 +334,7 @@ impl WriteOp for DurableBatch {
             }
             previous_position = position;
         }
+
         GroupJob::enqueue(transaction, &self.groups, &jobs)?;
         for segment in segments.iter().filter(|segment| !segment.is_duplicate) {
             for keys in self.keys.iter().filter_map(|keys| keys.slice(&segment.messages)) {
@@ -342,6 +348,7 @@ impl WriteOp for DurableBatch {
                 transaction.save_dedup_record(name, &keys.prefix, &stored, self.at.unix_ms())?;
             }
         }
+
         if let Some(client) = self.client.clone().filter(|_| segments.iter().any(|segment| !segment.is_duplicate)) {
             let positions = self.first_id.hlc..self.first_id.after(self.messages.len()).hlc;
             let publisher = LocalPublisher { positions, name: self.from.shared(), client, echo: self.echo };

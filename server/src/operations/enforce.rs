@@ -42,6 +42,7 @@ impl Server {
         if let Err(error) = validity {
             return hub.close(client, CloseReason::Error(error), turn);
         }
+
         self.reassign_tenant(client, turn.now.instant);
         self.reauthorize(client, turn);
     }

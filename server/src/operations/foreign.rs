@@ -85,6 +85,7 @@ impl<'b> PublishBatch<'b> {
     ) -> Result<Option<PublishOutcome>> {
         let grant = self.grant.as_ref().expect("begin is called before publish");
         self.max_len = 0;
+
         let items: &[Item<'_>] = match &self.messages[..] {
             [only] => &[only.item()],
             all => &all.iter().map(Message::item).collect::<Vec<_>>(),
@@ -93,6 +94,7 @@ impl<'b> PublishBatch<'b> {
             matches!(message.payload, PayloadBuf::Text(Cow::Borrowed(_)) | PayloadBuf::Bytes(Cow::Borrowed(_)))
         };
         let receive_buffer = self.receive_buffer.filter(|_| self.messages.iter().all(is_borrowed));
+
         let session = self.session.take();
         let messages =
             Messages { echo, receive_buffer, receipt, session: session.as_ref(), ..Messages::new(items) };

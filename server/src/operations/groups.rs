@@ -34,6 +34,7 @@ pub(super) fn parse_consumer_config(command: &Command<'_>, has_group: bool) -> R
         }
         number => Ok(number.unwrap_or(default)),
     };
+
     if command.flag("ack")? != Some(true) {
         let ack_option = ["in_flight", "wait", "attempts"].into_iter().find(|name| command.value(name).is_some());
         return match ack_option {
@@ -63,6 +64,7 @@ pub(super) fn create_and_join(call: Call<'_>, mut keys: Vec<GroupKey>, since_ms:
         );
         return Err(ProtocolError::new(Code::BadName, message));
     }
+
     call.caller.client()?;
     for (pattern, _) in &keys {
         if is_server_local(pattern.as_str()) || is_inbox(pattern.as_str()) {

@@ -49,6 +49,7 @@ impl Server {
             let login = login.expect("a cached password implies an account");
             return self.accept_audited(client, login, "password", turn).map(|()| None);
         }
+
         // Tokens cannot be guessed, so failed attempts are not throttled.
         if let Some(login) = self.access.authenticate_token(secret) {
             return self.accept_audited(client, login, "token", turn).map(|()| None);
@@ -96,6 +97,7 @@ impl Server {
             }
             self.rename(&mut caller, name, turn)?;
         }
+
         Ok(Reply::Hello(Box::new(HelloReply {
             client_id: client.id.to_string(),
             name: client.name().to_string(),
@@ -125,6 +127,7 @@ impl Server {
             audit::login_failed(client, "certificate", Some(&name), &error);
             return false;
         };
+
         let login = self.access.login(Principal::Account(account, Credential::External));
         self.accept_audited(client, login, "certificate", turn).is_ok()
     }
@@ -175,9 +178,11 @@ pub(super) fn login(call: Call<'_>) -> Result<Outcome> {
         (None, Some(token), None) => (None, token),
         _ => return Err(ProtocolError::bad_argument("login requires a name and a password, or a token")),
     };
+
     let client = call.caller.client()?.clone();
     let pending = call.server.log_in(&client, name.as_deref(), &secret, call.turn)?;
     call.caller.refresh();
+
     let reply = |client: &Client| {
         let text = client
             .account()

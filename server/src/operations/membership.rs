@@ -196,6 +196,7 @@ impl CreateGroups {
             groups::set_owner(sql, row.queue, owner)?;
             rows.push(Group { owner: self.owner.clone(), ..row });
         }
+
         let now_ms = Now::read().unix_ms + self.id_lead_ms;
         let mut backfills = Vec::new();
         for (pattern, name) in absent {

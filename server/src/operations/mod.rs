@@ -69,6 +69,7 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
     let spec = call.command.spec;
     check_permissions(&call)?;
     check_quotas(&call)?;
+
     let operation: fn(Call<'_>) -> Result<Outcome> = match spec.op {
         Op::Publish | Op::Hello | Op::Quiet | Op::Close => {
             return Err(ProtocolError::new(Code::Internal, format!("{} must be handled by the protocol", spec.name)));
@@ -139,6 +140,7 @@ fn check_permissions(call: &Call<'_>) -> Result<()> {
         RequiredAccess::Read(kind) => (Permission::Read, kind),
         RequiredAccess::Write(kind) => (Permission::Write, kind),
     };
+
     for arg in command.spec.subject_args(kind) {
         let words = match arg.kind {
             ArgKind::Words | ArgKind::JsonOnly => command.words(arg.name)?,
@@ -169,6 +171,7 @@ fn check_quotas(call: &Call<'_>) -> Result<()> {
         Op::Name => command.value("name").is_some(),
         _ => false,
     };
+
     server.require_admitted(caller.client.as_ref())?;
     if !has_content {
         return Ok(());

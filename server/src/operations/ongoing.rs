@@ -86,6 +86,7 @@ impl CommandSlot {
         let Some(result) = continuation(RequestContext { server, caller, id: id.as_deref(), turn }) else {
             return self.suspend(&client, command, turn);
         };
+
         // The command may have been a login.
         caller.refresh();
         match result {

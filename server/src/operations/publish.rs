@@ -125,6 +125,7 @@ impl Server {
             validate_channel_name(name)?;
             return Err(error);
         }
+
         self.require_admitted(caller.client.as_ref())?;
         self.hub.channels.admit_publish(bare_name)?;
         let channel = self.hub.channels.open_for_publish(name, 0, || self.tenant_of(caller), now)?;
@@ -168,10 +169,12 @@ impl Server {
     ) -> Vec<SegmentResult> {
         let scope = self.key_scope(caller);
         let batch_keys: &[IdempotencyKeys<'_>] = &batch_keys.iter().map(|keys| scope_keys(&scope, keys)).collect::<Vec<_>>();
+
         // Held until the messages are published, so that a concurrent publish with the same key
         // waits.
         let mut dedup = self.hub.dedup.lock();
         let segments = dedup.partition(grant.name(), batch_keys, messages.items.len(), turn.now.instant);
+
         let publish = |BatchSegment { messages: range, receipt: duplicate }| {
             let keys: Vec<_> = batch_keys.iter().filter_map(|keys| keys.slice(&range)).collect();
             let messages = Messages { items: &messages.items[range.clone()], ..messages };
@@ -182,6 +185,7 @@ impl Server {
                 if group_count == 0 {
                     return (range, Ok(Some(receipt)));
                 }
+
                 // The first attempt was delivered, but may have failed to enqueue its jobs.
                 for segment_keys in &keys {
                 dedup.renew(grant.name(), segment_keys, turn.now.instant);
@@ -229,9 +233,11 @@ impl Server {
         if targets.servers.is_empty() {
             return false;
         }
+
         let keys = scope_keys(&self.key_scope(caller), keys);
         let (channel, stem, number) = (grant.name().to_owned(), keys.prefix.into_owned(), keys.number);
         let request = PeerRequest::Receipts { channel: channel.clone(), stem: stem.clone(), number };
+
         // Without an id, the reply is not sent.
         let ctx = RequestContext { server: self, caller, id: None, turn };
         let outcome = scatter_gather(ctx, &request, targets, move |gathered| {
@@ -240,6 +246,7 @@ impl Server {
             let mut rows: Vec<_> = rows.flatten().collect();
             // Only the server that accepted a message has its complete subscriber count.
             rows.sort_by_key(|row| !row.is_own);
+
             let mut dedup = gathered.hub.dedup.lock();
             for RemoteReceipt { number, count, origin, seq, id, subscribers, .. } in rows {
                 let published = PublishOutcome { first_seq: seq, first_id: id, receivers: subscribers };
@@ -350,6 +357,7 @@ impl Server {
             let renewed = self.authorize_publish(caller, grant.name(), turn.now)?;
             return self.publish_keyed(caller, &renewed, messages, keys, acks, turn);
         }
+
         // The cost of authorization is not charged to the budget, so count a command toward the
         // next clock check.
         turn.record_command();
@@ -360,6 +368,7 @@ impl Server {
         };
         let bytes = || items.iter().map(size).sum();
         caller.charge_rate_limit(items.len(), bytes, turn.now)?;
+
         let client = caller.client.as_ref();
         let publisher = Publisher {
             name: caller.name.as_str(),
@@ -376,6 +385,7 @@ impl Server {
             let count = client.messages_in.load(Ordering::Relaxed);
             client.messages_in.store(count + items.len() as u64, Ordering::Relaxed);
         }
+
         turn.matched_groups = 0;
         let published = if grant.channel.needs_slow_path() {
             // The channel may have been removed and recreated as a durable channel.
@@ -431,6 +441,7 @@ pub fn publish_one(
     let items = [message.item()];
     let acks = || vec![PublishAck { index: 0, id: command.id.map(Box::from) }];
     let messages = Messages { delivery_scope, ..Messages::new(&items) };
+
     let published = match command.text("once")? {
         None => server.publish(caller, &grant, messages, acks, turn)?,
         Some(key) => {
@@ -439,6 +450,7 @@ pub fn publish_one(
             segments.pop().map_or(Ok(None), |(_, receipt)| receipt)?.map(|receipt| receipt.published)
         }
     };
+
     Ok(published.map_or(Outcome::Deferred, |published| {
         let PublishOutcome { first_seq: seq, first_id: id, receivers: subscribers } = published;
         let durable_origin =

@@ -208,6 +208,7 @@ impl Replay {
                     // Without the database, the tail cannot reach the head either.
                     self.head = None;
                 }
+
                 self.attempts = 0;
                 self.missing.extend(missing);
                 self.head = self.head.or(page.head);
@@ -246,6 +247,7 @@ impl Replay {
                     self.prune_sent();
                 }
             }
+
             if self.is_request_pending || ctx.turn.should_yield() || client.outbox.is_backlogged() {
                 return Ok(None);
             }
@@ -361,6 +363,7 @@ impl Replay {
             self.after = rewind(self.after).max(self.floor);
             return false;
         }
+
         if self.is_lagging {
             tail.add_lagging(client, self.position);
         }

@@ -65,6 +65,7 @@ fn store_schedule(call: Call<'_>, DueTime { at_ms, delay }: DueTime, adds_sequen
         message.headers.set("sequence", &id.to_string());
     }
     check_size(message.payload.get(), message.headers.as_json(), &server.hub.limits)?;
+
     let sender = match caller.principal() {
         Principal::Anonymous => Sender::Address(client.ip()),
         principal => Sender::Principal(principal.clone()),
@@ -108,6 +109,7 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
     let rfc3339 = || Some(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis());
     let unix = || text.parse::<i64>().ok().and_then(|seconds| seconds.checked_mul(1000));
     let local = || Some(clock::parse(text, &Local::now()).ok()?.timestamp_millis());
+
     let Some(due_ms) = relative.or_else(rfc3339).or_else(unix).or_else(local) else {
         return invalid(format!(
             "at must be a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m, not {}",

@@ -29,6 +29,7 @@ pub(super) fn request(call: Call<'_>) -> Result<Outcome> {
                 ProtocolError::bad_argument(format!("timeout_ms must be from 1 to {max_ms}, not {ms}"))
             })?,
     };
+
     let idempotency_key = server.scoped_key(caller, validate_channel_name(&service).unwrap_or(&service), command.text("once")?)?;
     let idempotency_key = idempotency_key.as_deref();
     let request = NewRequest { service: &service, payload, timeout, command_id: command.id, fairness_key: None, idempotency_key };

@@ -32,6 +32,7 @@ impl<T: Send + 'static> BlockingTask<T> {
         let scheduling = Flow { caller: client.tenant().id, is_long: false };
         let result = Arc::<Mutex<Option<T>>>::default();
         let (slot, pending) = (result.clone(), PendingCommand::new(client));
+
         let ticket = pool.submit(scheduling, NEXT_ID.fetch_add(1, Ordering::Relaxed), move |canceled| {
             // The result is delivered here, so the pool must not queue an outcome.
             canceled.set();

@@ -40,6 +40,7 @@ pub(super) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Res
             return Err(ProtocolError::bad_argument(message));
         }
     };
+
     let patterns = vec![Pattern::parse(&channel)?];
     let include_peers = !is_server_local(&channel) && !super::durable::is_in_shared_database(&channel, &call.server.hub);
     let mut local = None;
@@ -48,6 +49,7 @@ pub(super) fn history_page(call: Call<'_>, channel: String, limit: usize) -> Res
         let hlc = lists::resume_hlc(after, &server.hub);
         let local = local.get_or_insert_with(|| lists::messages_after(patterns.clone(), hlc));
         let local = local(&server.hub, &server.services, ctx.turn)?.unwrap_or_default();
+
         let lookup =
             Lookup::After { patterns: patterns.clone(), hlc, position: after.hlc, include_evicted: false };
         let targets = if include_peers { server.cluster.all_targets() } else { GatherTargets::default() };
@@ -76,6 +78,7 @@ pub(super) fn import(call: Call<'_>) -> Result<Outcome> {
     let mut messages: Vec<Message> = serde_json::from_str(raw).map_err(|error| {
         ProtocolError::bad_argument(format!("messages must be an array of messages in the format that history returns: {error}"))
     })?;
+
     // The export may come from an earlier version.
     for message in &mut messages {
         message.channel = migrate_spelling(&message.channel).into_owned();

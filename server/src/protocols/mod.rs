@@ -43,9 +43,11 @@ impl Protocols {
             Arc::new(Attachments::new(engine, web.max_attachment_bytes.min(limit)))
         });
         let files = attachments.clone().filter(|_| web.max_attachment_bytes > 0);
+
         let mqtt = mqtt::Mqtt::new(server);
         let nats = nats::Nats::new(server);
         let websocket_protocols = vec![("mqtt", mqtt::factory(&mqtt, true)), ("nats", nats::factory(&nats, true))];
+
         let site = HttpContext {
             request_count: Default::default(),
             server: server.clone(),
@@ -55,6 +57,7 @@ impl Protocols {
             native_protocol: native_factory(server),
             websocket_protocols,
         };
+
         Protocols {
             server: server.clone(),
             data_dir: data_dir.to_owned(),
@@ -152,6 +155,7 @@ fn legacy_port(name: &str, server: &Arc<Server>, data_dir: &Path) -> Option<Port
         }
         _ => return None,
     };
+
     let detector_server = server.clone();
     // Reject HTTP explicitly, because a web page can send requests to any port.
     let detectors: Vec<ProtocolDetector> = vec![Box::new(move |client, bytes| http::detect_and_reject(&detector_server, client, bytes))];

@@ -179,6 +179,7 @@ impl Session {
             Op::Close => Ok(Action::Close(Reply::Done(Done { summary: "bye".to_owned() }))),
             _ => operations::run(Call { server, caller: &mut self.caller, command, turn }).map(Action::Continue),
         };
+
         match action {
             Ok(Action::Continue(outcome)) => {
                 self.command_slot.handle_outcome(&self.client, command.id, outcome, server, turn);
@@ -228,12 +229,14 @@ impl Session {
                 return Err(ProtocolError::bad_argument(message));
             }
         };
+
         let is_first = !std::mem::replace(&mut self.received_hello, true);
         if let Some(targets) = (follows_redirects && is_first).then(|| cluster.redirect_targets(hub.clients.count())).flatten() {
             let (hub, alternatives) = (&hub.name, targets.join(" or "));
             let message = format!("{hub} has more than its share of the clients; reconnect to {alternatives}");
             return Ok(Action::Redirect(ProtocolError::new(Code::TooMany, message), targets));
         }
+
         let secret = match (command.text("token")?, command.text("password")?, &name) {
             (None, None, _) => None,
             (Some(token), None, _) => Some((None, token)),
@@ -248,6 +251,7 @@ impl Session {
             Some((name, secret)) => server.log_in(&self.client, name, &secret, turn)?,
             None => None,
         };
+
         if let Some(agent) = agent {
             self.client.set_agent(agent);
         }
@@ -259,6 +263,7 @@ impl Session {
         }
         self.echo = echo.unwrap_or(self.echo);
         self.heartbeat = heartbeat;
+
         let client = self.client.clone();
         let Some(mut pending_login) = pending_login else {
             let reply = server.hello(&client, name, turn);
@@ -294,6 +299,7 @@ impl Session {
             self.flush_batch(batch, server, turn);
             self.caller.fence = Some(Default::default());
         }
+
         let name = match command.values[CHANNEL] {
             Some(Value::Text(name)) => Cow::Borrowed(name),
             _ => command.required("channel")?,
@@ -313,6 +319,7 @@ impl Session {
         if let Some(reply) = &reply {
             validate_channel_name(reply)?;
         }
+
         let channel = name.strip_prefix('#').unwrap_or(&name);
         if batch.grant.as_ref().is_none_or(|grant| grant.name() != channel) {
             if !self.flush_in_order(batch, server, turn) {
@@ -324,6 +331,7 @@ impl Session {
             };
             batch.begin(grant, server);
         }
+
         if command.values[ONCE].is_some() && !self.check_idempotency_key(command, batch, server, turn)? {
             return Ok(true);
         }
@@ -377,6 +385,7 @@ impl Session {
             }
             (payload, grant)
         };
+
         if check_size(payload, None, &server.hub.limits).is_err() {
             return false;
         }
@@ -406,6 +415,7 @@ impl Session {
         if batch.items.is_empty() {
             return;
         }
+
         let PendingBatch { items, ids, idempotency_keys, receive_buffer, .. } = &*batch;
         let ids_in = |range: &Range<usize>| {
             let [from, to] = [range.start, range.end].map(|at| ids.partition_point(|(n, _)| *n < at));
@@ -420,6 +430,7 @@ impl Session {
                 ids_in(range).iter().map(|(n, id)| PublishAck { index: n - range.start, id: Some((*id).into()) }).collect()
             }
         };
+
         let caller = &self.caller;
         let messages = Messages { echo: self.echo, receive_buffer: *receive_buffer, ..Messages::new(items) };
         if idempotency_keys.is_empty() {
@@ -436,6 +447,7 @@ impl Session {
                 }
             }
         }
+
         batch.items.clear();
         batch.ids.clear();
         batch.idempotency_keys.clear();
@@ -531,6 +543,7 @@ impl Protocol for Session {
         self.missed_heartbeats = 0;
         let undecided = self.decoder.encoding().is_none();
         self.command_slot.resume(&mut self.caller, &server, turn);
+
         let mut consumed = 0;
         let mut batch = PendingBatch { receive_buffer: input.received(), ..PendingBatch::default() };
         let (mut limits, mut utf8) = (server.limits_for(&self.caller), Utf8Window::new(unread));
@@ -570,6 +583,7 @@ impl Protocol for Session {
                 }
             }
         }
+
         self.flush_batch(&mut batch, &server, turn);
         self.received_line |= consumed > 0;
         self.greet(&server, turn);

@@ -139,6 +139,7 @@ impl Services {
             let message = format!("description too long: the limit is {MAX_SHORT_TEXT_BYTES} bytes");
             return Err(ProtocolError::new(Code::TooLarge, message));
         }
+
         let name: Arc<str> = name.into();
         let lease = client.lease_memory(SERVICE_BYTES)?;
         let mut dispatch = self.dispatch.lock();
@@ -147,6 +148,7 @@ impl Services {
         if client.is_closed() {
             return Ok(());
         }
+
         let offered = dispatch.offered.entry(client.key).or_default();
         if !offered.contains(&name) {
             if !memory::may_hold(offered.len() * SERVICE_BYTES) {
@@ -158,6 +160,7 @@ impl Services {
             }
             offered.push(name.clone());
         }
+
         let service = dispatch.services.entry(name.clone()).or_insert_with(|| Service::new(""));
         if !about.is_empty() {
             service.about = about.to_owned();
@@ -233,6 +236,7 @@ impl Services {
         let NewRequest { payload, timeout, command_id, fairness_key, .. } = *request;
         check_size(payload, None, &hub.limits)?;
         let name = validate_name(request.service)?;
+
         if let Some(key) = request.idempotency_key {
             let deadline = turn.now.instant + timeout;
             let mut dispatch = self.dispatch.lock();
@@ -246,6 +250,7 @@ impl Services {
                 return Ok(());
             }
         }
+
         if hub.is_draining() {
             return Err(hub.draining_error());
         }
@@ -258,6 +263,7 @@ impl Services {
                 return Ok(());
             }
         }
+
         let charged_bytes = REQUEST_OVERHEAD + payload.len() as u64;
         // A caller's pending requests share the size limit of its outbox.
         let pending_bytes = caller.pending_bytes.load(Ordering::Relaxed) + charged_bytes;
@@ -268,6 +274,7 @@ impl Services {
             let message = "too many pending requests; wait for some replies";
             return Err(ProtocolError::new(Code::TooMany, message));
         }
+
         let (lease, tenant) = (caller.lease_memory(charged_bytes as usize)?, caller.tenant());
         let from = caller.name();
         let mut dispatch = self.dispatch.lock();
@@ -282,6 +289,7 @@ impl Services {
             };
             return Err(ProtocolError::new(code, message));
         };
+
         let pending = Box::new(Pending {
             reply_to: ReplyTo::Client(caller.clone(), command_id.map(Into::into)),
             started: turn.now.instant,
@@ -431,6 +439,7 @@ impl Services {
         // Collect before replying. A reply cancels its work, which would let a worker start the
         // next expired request.
         let expired: Vec<(Box<Pending>, bool)> = std::iter::from_fn(|| next(turn)).collect();
+
         for (mut pending, is_queued) in expired {
             let ms = pending.deadline.saturating_duration_since(pending.started).as_millis();
             match &mut pending.kind {

@@ -122,10 +122,12 @@ impl WorkerPool {
             let message = "the queue for this service is full; try again later";
             return Err(ProtocolError::new(Code::TooMany, message));
         }
+
         let needs_thread = queue.threads < queue.max_threads && queue.waiting.len() >= queue.idle;
         if needs_thread && !self.start_thread(&mut queue) && queue.threads == 0 {
             return Err(ProtocolError::new(Code::Internal, "cannot start a worker thread"));
         }
+
         let (key, cancelled) = ((flow, request), Arc::<CancellationFlag>::default());
         queue.waiting.insert(key, Job { work: Box::new(work), cancelled: cancelled.clone() });
         drop(queue);

@@ -241,6 +241,7 @@ impl Services {
             }
             ReplyTo::Server(server, _) => (server.name().to_string(), server.key(), None),
         };
+
         let key_and_name = |server: &Arc<dyn RemoteServer>| (server.key(), server.name().clone());
         let archive = self.archive.get().zip(targets.lookup);
         let database = archive.is_some().then(|| (ARCHIVE_KEY, Arc::from(hub.name.as_str())));
@@ -256,11 +257,13 @@ impl Services {
                 _pending_command,
             }),
         });
+
         let id = {
             let mut dispatch = self.dispatch.lock();
             self.notify_if_earliest(pending.deadline, &dispatch);
             dispatch.pending.insert(pending).0
         };
+
         if let Some((archive, lookup)) = archive {
             archive.lookup(id, tenant, lookup);
         }
@@ -351,6 +354,7 @@ impl Services {
         if hub.is_draining() {
             return reject(&ProtocolError::new(Code::NoResponders, hub.draining_error().message), turn);
         }
+
         let pending = Box::new(Pending {
             reply_to: ReplyTo::Server(server.clone(), id),
             started: turn.now.instant,

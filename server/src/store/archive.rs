@@ -138,6 +138,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
                 _ => None,
             };
             let limit = window.map_or(*limit, |window| window.limits.messages.min(*limit));
+
             let after = match *since {
                 Since::Start | Since::AfterSeq(_) => 0,
                 Since::Time(at_ms) => MessageId::before(at_ms).hlc,
@@ -145,6 +146,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             };
             let range = HlcRange { after, ..HlcRange::ALL };
             let page = history::newest(reader, channel, range, limit, MAX_HISTORY_BYTES)?;
+
             let size = |(_, record): (&str, Record<'_>)| (message_id(&record, server), record.bytes() as usize);
             let retained = window.map(|window| window.retained(page.iter().map(size)));
             let is_selected = |(_, record): &(&str, Record<'_>)| {
@@ -153,6 +155,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             };
             let mut messages: Vec<_> = page.iter().filter(is_selected).filter_map(message).collect();
             let mut truncated = page.has_more() && page.len() < limit;
+
             if let Some((window, retained)) = window.zip(retained) {
                 // History must be contiguous, so drop everything up to the last eviction. Read that
                 // last, so that it reflects every flush visible in the page.
@@ -162,6 +165,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
                 truncated |= evicted_count > 0 && retained.iter().filter(|id| id.hlc > evicted_until).count() < limit;
                 messages.drain(..evicted_count);
             }
+
             let reply = HistoryReply { messages, truncated, ..HistoryReply::default() };
             serde_json::to_string(&Some(reply).filter(|reply| truncated || !reply.messages.is_empty()))
         }
@@ -175,6 +179,7 @@ fn execute_lookup(reader: &mut dyn Reader, lookup: &Lookup, server: u16) -> Resu
             let names = names.as_deref();
             let query = Query { after, position, names, accept: &is_selected, max_messages: PAGE_SIZE, max_bytes: PAGE_BYTES };
             let page = history::read(reader, &query)?;
+
             let messages: Vec<_> = page.iter().filter_map(message).collect();
             // Use the highest server number, so that the bound covers all IDs with this clock
             // value.

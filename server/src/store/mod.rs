@@ -94,6 +94,7 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
     let (mut reader, last_hlc) = (database.reader()?, database.last_hlc());
     let server = database.server();
     hub.channels.history.resume(server, last_hlc);
+
     let (mut skipped, mut new_retention) = (0, Vec::new());
     let metadata_version = channels::cursor(&mut *reader)?.version;
     hub.channels.set_metadata_version(metadata_version);
@@ -111,10 +112,12 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
         });
         skipped += usize::from(!restored);
     })?;
+
     // Not fatal, because the server must be able to start on a full disk in order to free space.
     if let Err(error) = policy::store_retention(database, &new_retention, metadata_version) {
         log::warn!("cannot apply --keep to the stored channels: {error}");
     }
+
     let position = history::last_position(&mut *reader)?;
     hub.channels.history.observe(position);
     let now = hub.channels.history.next_id(hubbub_hub::Now::read().unix_ms, 1);
@@ -179,11 +182,13 @@ impl Store {
         let (callbacks, callback_receiver) = async_channel::unbounded();
         let (read_signal, pending_reads) = async_channel::unbounded();
         let (mut reader, server) = (database.reader()?, database.server());
+
         let wake = shared.clone();
         hub.channels.history.on_change(Box::new(move || {
             wake.queue.lock().has_changes = true;
             wake.wakeup.notify_one();
         }));
+
         let writer = WriterThread {
             history_writer: HistoryWriter::new(database, hub, callbacks.clone()),
             shared: shared.clone(),
@@ -191,6 +196,7 @@ impl Store {
             in_doubt: Vec::new(),
             callbacks: callbacks.clone(),
         };
+
         let (queue, reader_hub) = (shared.clone(), hub.clone());
         let read = move || {
             while pending_reads.recv_blocking().is_ok() {
@@ -200,6 +206,7 @@ impl Store {
             }
             Ok(())
         };
+
         let thread = |name: &str, work: Box<dyn FnOnce() -> Result<(), Error> + Send>| {
             thread::Builder::new()
                 .name(name.to_owned())
@@ -343,10 +350,12 @@ impl WriterThread {
             if is_closing && is_idle {
                 return self.history_writer.flush_all();
             }
+
             if *self.shared.replication.lock() == Some(Replication::ReplicaDown) {
                 // Publishers cannot retry meanwhile, so their idempotency keys must not expire.
                 self.history_writer.next_cleanup = self.history_writer.next_cleanup.max(Instant::now() + RECONNECT_INTERVAL);
             }
+
             let flushes = std::mem::take(&mut self.shared.queue.lock().flushes);
             if !flushes.is_empty() {
                 self.history_writer.flush();
@@ -354,6 +363,7 @@ impl WriterThread {
             for flush in flushes {
                 let _ = flush.send(());
             }
+
             if next.at <= Instant::now() {
                 next = self.history_writer.tick();
             }
@@ -389,6 +399,7 @@ impl WriterThread {
                 break;
             }
         }
+
         let mut bytes = 0;
         let fits = queue.ops.iter().take(MAX_OPS_PER_COMMIT).take_while(|op| {
             let fits = bytes < MAX_BYTES_PER_COMMIT;
@@ -428,6 +439,7 @@ impl WriterThread {
             })
         };
         self.shared.is_failing.store(self.history_writer.last_error.is_some(), Ordering::Relaxed);
+
         if let Err(error) = &written {
             self.in_doubt.extend(ops.drain(..in_doubt_count));
             if matches!(error.kind, ErrorKind::Other | ErrorKind::Full) && ops.len() > 1 {
@@ -439,6 +451,7 @@ impl WriterThread {
             self.in_doubt
                 .extend(ops.iter().filter(|_| error.kind == ErrorKind::InDoubt).filter_map(|op| op.in_doubt_check()));
         }
+
         if written.is_ok() && ops.iter().any(|op| op.writes_acl()) {
             // Checkpoint so that a revocation survives a lost or corrupt WAL, which SQLite silently
             // ignores.
@@ -449,6 +462,7 @@ impl WriterThread {
                 log::warn!("cannot record in the data directory that the hub has accounts: {error}");
             }
         }
+
         let result = written.map_err(|error| health::client_error(&error));
         if let Err(error) = &result {
             for fence in ops.iter().filter_map(|op| op.fence()) {

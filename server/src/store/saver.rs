@@ -211,6 +211,7 @@ impl HistoryWriter {
                 messages += 1 + unsaved.records.as_deref().map_or(0, RecordBuffer::len);
                 channels.push((channel, unsaved));
             }
+
             let saved = self.write(&channels, may_stage);
             for (channel, unsaved) in &channels {
                 match &saved {
@@ -220,6 +221,7 @@ impl HistoryWriter {
                 }
             }
             saved?;
+
             if channels.is_empty() {
                 return Ok(true);
             }
@@ -238,6 +240,7 @@ impl HistoryWriter {
         let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
             unsaved.is_removed && !channel.is_discarded.load(Ordering::Relaxed)
         };
+
         self.transact(Durability::Relaxed, &channel_writes, |transaction| {
             let is_full = channels.iter().any(is_evicted)
                 && retention::exceeds_channels(transaction, hub.limits.max_channels)?;
@@ -266,6 +269,7 @@ impl HistoryWriter {
             }
             history::record_evicted_channels(transaction, &losses)
         })?;
+
         let saved = channels.iter().filter_map(|(_, unsaved)| unsaved.records.as_deref());
         *self.unswept_bytes.get_or_insert(0) += saved.map(RecordBuffer::memory).sum::<usize>();
         self.next_sync.get_or_insert_with(|| Instant::now() + SYNC_INTERVAL);
@@ -290,6 +294,7 @@ impl HistoryWriter {
                 break written;
             }
         };
+
         self.hub.counters.commit_latency.observe(started.elapsed());
         self.hub.counters.failed_commits.add(u64::from(written.is_err()));
         if durability == Durability::Sync || !channel_writes.is_empty() {
@@ -311,12 +316,14 @@ impl HistoryWriter {
         if problem.is_some() == previous_error.is_some() {
             return;
         }
+
         match &problem {
             Some(problem) => log::error!(
                 "{problem}; until the database recovers, durable channels reject messages and other messages are held only in memory"
             ),
             None => log::info!("the database has recovered"),
         }
+
         let announce: Callback = Box::new(move |hub, turn| {
             let problem = problem.as_deref();
             hub.announce(&SysEvent::ServerDisk { name: &hub.name, origin: &hub.origin, problem }, turn);

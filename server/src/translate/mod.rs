@@ -44,6 +44,7 @@ impl<'a> HeadersBuilder<'a> {
             let message = format!("a message may have at most {} headers", MAX_HEADERS - RESERVED_HEADERS);
             return Err(ProtocolError::new(Code::TooMany, message));
         }
+
         let occurrences = self.names.iter().filter(|existing| **existing == name).count();
         self.names.push(name);
         if occurrences > 0 || name == BASE64.0 || original_header_name(name) != Some(name) {

@@ -80,6 +80,7 @@ fn measure<T>(name: &str, messages: usize, rounds: usize, prepare: impl FnOnce()
     if filter.is_some_and(|filter| !name.contains(&filter)) {
         return;
     }
+
     let mut prepared = prepare();
     let mut round = || run(&mut prepared);
     round();
@@ -91,6 +92,7 @@ fn measure<T>(name: &str, messages: usize, rounds: usize, prepare: impl FnOnce()
             start.elapsed()
         })
         .collect();
+
     let cpu = (cpu_time() - cpu).as_secs_f64() / (rounds * messages) as f64;
     times.sort();
     let (median, slowest) = (times[rounds / 2], times[rounds - 1]);

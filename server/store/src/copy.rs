@@ -64,6 +64,7 @@ pub fn copy(
         stats.tables.push((table, rows));
         }
     }
+
     commit(target, Durability::Sync, |sql| {
         sql.advance_sequences()?;
         sql.execute("UPDATE hub SET copying_from = NULL", &[]).map(drop)

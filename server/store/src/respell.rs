@@ -106,6 +106,7 @@ fn convert_column(sql: &mut dyn Sql, column: &Column) -> Result<(), Error> {
             }
             changes.push((new, scope, old));
         }
+
         let params: Vec<Vec<Param<'_>>> = changes
             .iter()
             .map(|(new, scope, old)| vec![new.to_param(), scope.to_param(), old.to_param()])
@@ -167,6 +168,7 @@ fn convert_json(old: &str) -> Option<String> {
     if let Ok([channel, message]) = serde_json::from_str::<[&RawValue; 2]>(old) {
         return Some(format!("[{},{}]", convert_string(channel.get())?, convert_json(message.get())?));
     }
+
     let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(old).ok()?;
     let mut is_changed = false;
     for (key, value) in &mut fields {

@@ -65,6 +65,7 @@ fn commits_survive_killed_process() {
             .spawn()
             .unwrap();
         let mut out = BufReader::new(child.stdout.take().unwrap());
+
         // Vary the number of commits. The point within a commit at which the signal arrives depends
         // on scheduling.
         let mut remaining = round * 37 % 100;
@@ -75,11 +76,13 @@ fn commits_survive_killed_process() {
         child.kill().unwrap();
         child.wait().unwrap();
         out.read_to_string(&mut output).unwrap();
+
         let complete_lines = output.rsplit_once('\n').map_or("", |(complete_lines, _)| complete_lines);
         for line in complete_lines.lines().filter_map(|line| line.split_once("committed ")) {
             let (hlc, seq) = line.1.split_once(' ').unwrap();
             committed.push((hlc.parse::<u64>().unwrap(), seq.parse::<u64>().unwrap()));
         }
+
         let database = open(dir.path());
         let stored = stored_messages(&database);
         let lost: Vec<_> = committed.iter().filter(|message| stored.binary_search(message).is_err()).collect();

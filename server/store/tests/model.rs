@@ -273,6 +273,7 @@ fn run(steps: Vec<Step>) {
     let mut model = Model::default();
     let mut hlc = (NOW_MS as u64) << 13;
     let server = database.server();
+
     let mut steps = steps.into_iter().peekable();
     while let Some(step) = steps.next() {
         match step {
@@ -310,6 +311,7 @@ fn run(steps: Vec<Step>) {
         }
         model.compare(&database, &mut *reader);
     }
+
     let now_ms = (hlc >> 13) as i64;
     clean(&mut database, now_ms, 100);
     model.clean(now_ms);

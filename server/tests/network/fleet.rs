@@ -110,6 +110,7 @@ impl SimCluster {
         };
         let seed = Some(self.seed ^ (self.incarnations << 20));
         let membership = Membership::new(member, Settings { seed, keys: keys(), max_packet: 1400 }, now);
+
         let node = &mut self.servers[server];
         node.membership = Some(membership);
         node.suspended = false;

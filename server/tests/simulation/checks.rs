@@ -55,11 +55,13 @@ impl World {
         let seq = event["seq"].as_u64().expect("a sequence number");
         let data = &event["data"];
         self.checks.messages += 1;
+
         let sim_client = &mut self.clients[client_idx];
         assert!(
             sim_client.subscription_history.iter().any(|pattern| pattern.matches(&channel)),
             "client {client_idx} was never subscribed to {channel}"
         );
+
         let last = sim_client.deliveries.last_seq.insert((origin.clone(), channel.clone()), seq);
         assert!(
             last.is_none_or(|last| last < seq),
@@ -69,6 +71,7 @@ impl World {
         if channel.starts_with("$sys") {
             return self.check_client_event(client_idx, &channel, data);
         }
+
         let (publisher, n) =
             (data["p"].as_u64().expect("a publisher"), data["n"].as_u64().expect("a number"));
         trace!(self, "client {client_idx} receives {channel} {seq} of {origin}: {publisher} {n}");

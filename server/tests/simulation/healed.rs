@@ -84,6 +84,7 @@ impl World {
         let Some(peer) = process.server.cluster.peers.get(other.id()) else { return Err("no link".into()) };
         let label = format!("{}'s replica of {}", self.hosts[host].name, self.hosts[remote].name);
         let replicas = peer.replicas.lock();
+
         let replicated: BTreeMap<String, Interest> =
             replicas.interest.sorted().into_iter().map(|(k, v)| (k.clone(), v.clone())).collect();
         let patterns = patterns(&other.server);
@@ -95,6 +96,7 @@ impl World {
         if replicated != actual {
             return Err(format!("{label} has interest {replicated:?}, expected {actual:?}"));
         }
+
         let replicated: BTreeSet<String> =
             replicas.services.sorted().into_iter().map(|(k, v)| format!("{k} {v:?}")).collect();
         let actual: BTreeSet<String> =
@@ -102,6 +104,7 @@ impl World {
         if replicated != actual {
             return Err(format!("{label} has services {replicated:?}, expected {actual:?}"));
         }
+
         let mut clients: Table<ClientRow> = Table::default();
         for client in other.server.hub.clients.all() {
             clients.set(&client.id.to_string(), Some(peers::client_row(&client)));
@@ -120,6 +123,7 @@ impl World {
         self.run_for(SEC);
         self.check_converged().unwrap_or_else(|error| panic!("diverged after converging: {error}"));
         self.check_watchers();
+
         let probers: Vec<usize> =
             self.active_hosts().into_iter().map(|host| self.connect(host, Role::Prober)).collect();
         for prober in &probers {

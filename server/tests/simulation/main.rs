@@ -73,6 +73,7 @@ fn faults_cause_no_duplicates_and_cluster_converges() {
         println!("hash {:x}", simulate(seed, true));
         return;
     }
+
     let seeds = env_number("HUBBUB_SEEDS").unwrap_or(SEEDS);
     let next = AtomicU64::new(env_number("HUBBUB_FIRST_SEED").unwrap_or(0));
     let started = Instant::now();
@@ -96,6 +97,7 @@ fn faults_cause_no_duplicates_and_cluster_converges() {
         let threads: Vec<_> = (0..THREADS).map(|_| scope.spawn(worker)).collect();
         threads.into_iter().flat_map(|thread| thread.join().expect("failures are caught")).collect()
     });
+
     println!("{seeds} seeds in {:.1} s", started.elapsed().as_secs_f64());
     assert!(failed.is_empty(), "\n{}", failed.join("\n"));
 }

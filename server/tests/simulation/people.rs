@@ -174,6 +174,7 @@ impl World {
                 }
             }
         };
+
         let Some(client_idx) = client_idx else { return };
         for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             let value: Value = serde_json::from_slice(line).unwrap_or_else(|e| {

@@ -97,6 +97,7 @@ impl World {
         let Host { name, addr, .. } = &self.hosts[host];
         let (name, addr) = (name.clone(), *addr);
         trace!(self, "{name} starts as incarnation {incarnation} at {addr}");
+
         let client_addr = SocketAddr::new(addr.ip(), 7411);
         let me = Member {
             id,
@@ -107,6 +108,7 @@ impl World {
             peer_addr: addr,
             version: "0.1.0".into(),
         };
+
         let services = Arc::<Services>::default();
         let cluster =
             Arc::new(ServerManager::new(&name, id, now, services.clone(), AccessControl::allow_all().into()));
@@ -132,6 +134,7 @@ impl World {
             socket_buffer: Vec::new(),
             deadline: None,
         };
+
         self.hosts[host].process = Some(process);
         self.connect_watcher(host);
         self.schedule(host, SEC, Event::Heartbeat);
@@ -288,6 +291,7 @@ impl World {
         let elapsed = time - std::mem::replace(&mut process.last_heartbeat, time);
         let server = process.server.clone();
         let now_ms = server.cluster.clock_us(now) / 1000;
+
         let mut timed_out = Vec::new();
         for peer in server.cluster.peers.all() {
             if elapsed > PAUSE_THRESHOLD {
@@ -301,6 +305,7 @@ impl World {
             trace!(self, "{}: connection {conn} timed out", server.hub.name);
             self.close_endpoint(conn, side);
         }
+
         let mut turn = TurnContext::new(now);
         server.cluster.peers.send_heartbeat(&server.hub, server.cluster.clock_us(now), &mut turn);
         self.finish_turn(host, turn);
@@ -364,12 +369,14 @@ impl World {
         let server = process.server.clone();
         trace!(self, "{} drains", server.hub.name);
         self.with_node(host, |node, now| node.set_load(now, Load { draining: true, ..Load::default() }));
+
         let mut turn = TurnContext::new(now);
         server.drain_clients(false, &mut turn);
         self.finish_turn(host, turn);
         let mut turn = TurnContext::new(now);
         server.cluster.peers.send_leaving(&mut turn);
         self.finish_turn(host, turn);
+
         let links: Vec<Arc<Peer>> = self
             .process(host)
             .map_or(Vec::new(), |p| p.links.values().map(|(peer, ..)| peer.clone()).collect());

@@ -96,6 +96,7 @@ impl World {
             world.enqueue(delay, Some((host, incarnation)), Event::DialFailed(to, failure));
         };
         let response_at = self.time + self.random_latency();
+
         if self.network.is_cut(from, addr) || self.network.is_cut(addr, from) {
             return fail(self, started + CONNECT_TIMEOUT, DialError::Unreachable);
         }
@@ -120,6 +121,7 @@ impl World {
         if !self.is_healed && self.rng.u32(0..50) == 0 {
             return fail(self, response_at, DialError::Unreachable);
         }
+
         let Some(process) = self.process(other) else { return };
         let (member, other_incarnation, leaving) = (process.node.me().clone(), process.incarnation, process.leaving);
         if member.id != to {
@@ -133,6 +135,7 @@ impl World {
         if let Err((code, message)) = admitted {
             return fail(self, response_at, DialError::Rejected(code, message));
         }
+
         self.last_connection_id += 1;
         let conn = self.last_connection_id;
         let new_endpoint = |host, incarnation, addr, member| Endpoint {
@@ -262,6 +265,7 @@ impl World {
         if self.network.is_cut(from.addr, to.addr) || (suspended && !can_buffer) {
             return self.enqueue(100 * MS, None, Event::SegmentArrival(conn, side));
         }
+
         let host_responds = self.hosts[host].is_up || self.process(host).is_some();
         let same_addr = self.hosts[host].addr == to.addr;
         let Some(Connection { endpoints }) = self.connections.get_mut(&conn) else { return };
@@ -314,6 +318,7 @@ impl World {
             let now_ms = server.cluster.clock_us(self.now(host)) / 1000;
             peer.last_received_ms.store(now_ms, Ordering::Relaxed);
         }
+
         let mut used = 0;
         loop {
             let mut turn = TurnContext::new(self.now(host));
@@ -380,6 +385,7 @@ impl World {
         if was_open {
             self.send_segment(conn, side, Segment::Fin);
         }
+
         let Some(peer) = peer else { return };
         peer.outbox.fail();
         let Some(process) = self.process_mut(host) else { return };

@@ -190,10 +190,12 @@ impl World {
             let timer = timer.min();
             let next = [queued, packet, timer.map(|(at, _)| at)].into_iter().flatten().min();
             let Some(next) = next.filter(|next| *next <= end) else { break };
+
             self.time = self.time.max(next);
             steps = if self.time == last { steps + 1 } else { 0 };
             last = self.time;
             assert!(steps < 20_000, "livelock: simulated time is not advancing");
+
             if packet.is_some_and(|at| at <= self.time) {
                 if let Some(delivery) = self.network.pop_arrived(self.instant(self.time)) {
                     self.deliver_packet(delivery.from, delivery.to, delivery.packet);

@@ -48,6 +48,7 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
         }
         Ok(())
     });
+
     let members = &members[..count];
     let find = |name: &str| members.iter().find(|(k, _)| *k == name).map(|(_, v)| *v);
     let id = find("id").filter(|raw| *raw != "null");
@@ -61,6 +62,7 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
         let message = format!("id must be a string or a number of at most {MAX_ID_BYTES} bytes");
         return Err(with_id(ProtocolError::bad_argument(message)));
     }
+
     let op = find("op").ok_or_else(|| {
         with_id(ProtocolError::new(
             Code::BadCommand,
@@ -73,6 +75,7 @@ pub fn parse(text: &str) -> Result<Command<'_>, ParseError<'_>> {
         let message = format!("{} is available only to text clients; omit the id to suppress a reply", spec.name);
         return Err(with_id(ProtocolError::new(Code::BadCommand, message)));
     }
+
     let mut values = [None; MAX_ARGS];
     for (slot, arg) in values.iter_mut().zip(spec.args) {
         *slot = find(arg.name).map(Value::Json);

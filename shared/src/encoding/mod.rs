@@ -218,6 +218,7 @@ impl Encoding {
                 json::push_before_payload(message, out);
             }
         }
+
         let at = out.len();
         match self {
             Encoding::Text => out.push(b'\n'),
@@ -362,6 +363,7 @@ impl Decoder {
             let unit_name = if encoding == Encoding::Text { "text line" } else { "JSON line" };
             return Decoded::Fatal(too_large(unit_name, max, None));
         }
+
         match newline {
             Some(at) => {
                 self.scanned = 0;

@@ -356,6 +356,7 @@ fn plain_prefix_len(bytes: &[u8]) -> usize {
             len += long_plain_prefix_len(&bytes[len..]);
         }
     }
+
     while let Some(word) = bytes[len..].first_chunk::<8>() {
         let special = special_bytes(u64::from_le_bytes(*word));
         if special != 0 {
@@ -363,6 +364,7 @@ fn plain_prefix_len(bytes: &[u8]) -> usize {
         }
         len += word.len();
     }
+
     let is_plain = |b: &u8| *b >= 0x20 && *b != b'"' && *b != b'\\';
     len + bytes[len..].iter().take_while(|b| is_plain(b)).count()
 }

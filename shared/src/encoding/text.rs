@@ -24,6 +24,7 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
         let message = format!("{} is available only in JSON and frames; text clients use name NEW", spec.name);
         return Err(ProtocolError::new(Code::BadCommand, message));
     }
+
     let mut values = [None; MAX_ARGS];
     rest = take_flags(spec, rest, &mut values);
     for (n, arg) in spec.args.iter().enumerate() {
@@ -55,10 +56,12 @@ pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
             return Err(ProtocolError::bad_argument(message));
         }
     }
+
     if !rest.is_empty() && !rest.trim_end().is_empty() {
         let message = format!("unexpected argument {} for {}; usage: {}", quote(rest), spec.name, spec.usage_line());
         return Err(ProtocolError::bad_argument(message));
     }
+
     let command = Command { spec, id: None, values };
     if spelling.len() > spec.name.len() {
         command.check_alias(spelling)?;
@@ -326,6 +329,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
     if let Reply::Request(response) = reply {
         return push_response(&response.service, Payload::Json(response.data.get()), out);
     }
+
     let mut rows = RowWriter { out };
     let summary = match reply {
         Reply::Help(help) => {
@@ -481,6 +485,7 @@ pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
         }
         Reply::Done(done) => done.summary.clone(),
     };
+
     out.extend_from_slice(b"ok");
     if !summary.is_empty() {
         out.push(b' ');

@@ -80,6 +80,7 @@ impl<'a> Message<'a> {
             let message = "op is not supported in the persistent protocol; open another connection for native commands";
             return Err(ProtocolError::new(Code::BadCommand, message));
         }
+
         let type_name = match dialect {
             Dialect::Plain => members.name.filter(|_| members.class.is_none()),
             Dialect::Pickle => members.class,
@@ -95,6 +96,7 @@ impl<'a> Message<'a> {
             let message = format!("{} must be a string of at most {MAX_TYPE_NAME_BYTES} bytes", dialect.key());
             return Err(ProtocolError::bad_argument(message));
         };
+
         let data = members.data.unwrap_or("null");
         if dialect == Dialect::Pickle && (members.state.is_some() || is_indirect(data)) {
             let message = "py/id, py/state and py/reduce are not supported; send the data as plain members";
@@ -150,6 +152,7 @@ impl<'a> Message<'a> {
             #[serde(default)]
             description: String,
         }
+
         let error = match self.dialect {
             Dialect::Plain => ERROR,
             Dialect::Pickle => ERROR_CLASS,
@@ -191,6 +194,7 @@ pub(super) fn without_class(raw: &str) -> Cow<'_, str> {
     if memchr::memmem::find(raw.as_bytes(), b"\"py/object\"").is_none() {
         return Cow::Borrowed(raw);
     }
+
     let offset_of = |part: &str| part.as_ptr() as usize - raw.as_ptr() as usize;
     let mut stripped = String::from("{");
     let mut found = false;
@@ -208,6 +212,7 @@ pub(super) fn without_class(raw: &str) -> Cow<'_, str> {
         }
         Ok(())
     });
+
     match end {
         Some(end) if found && scanned.is_ok() => {
             stripped.push_str(raw[end..].trim_end());

@@ -133,6 +133,7 @@ fn push_with_class<E>(
     out.extend_from_slice(br#"{"py/object": "#);
     push_json_string(&data_class(type_name), out);
     out.push(b',');
+
     // Write the payload in place, then overwrite its opening brace with the space after the comma.
     let at = out.len();
     write_data(out)?;

@@ -84,6 +84,7 @@ impl Counter {
             Framing::Frames => self.scan_frames(bytes),
         };
         self.count += boundaries.completed;
+
         if !self.reassembly.is_empty() {
             self.reassembly.extend_from_slice(&bytes[..boundaries.first_start]);
             if boundaries.completed > 0 {
@@ -110,6 +111,7 @@ impl Counter {
         let stamp = payload.first_chunk().and_then(read_stamp);
         let (publisher, seq) = stamp.with_context(|| format!("payload mismatch: {:?}", preview()))?;
         ensure!(payload[STAMP_LEN..] == *filler, "payload mismatch: {:?}", preview());
+
         let next_seq = self.next_seq.get_mut(publisher).context("no such publisher")?;
         ensure!(seq >= *next_seq, "out of order: {seq} of publisher {publisher} came after {}", *next_seq - 1);
         *next_seq = seq + 1;
@@ -132,6 +134,7 @@ impl Counter {
             reassembly.extend_from_slice(bytes);
             &reassembly
         };
+
         let count_before = self.count;
         let mut offset = 0;
         while let Some(length) = unit_len(&unread[offset..]) {
@@ -144,6 +147,7 @@ impl Counter {
             }
             offset += length;
         }
+
         if reassembly.is_empty() {
             reassembly.extend_from_slice(&bytes[offset..]);
         } else {
@@ -196,12 +200,14 @@ impl Counter {
                 self.length_prefix.clear();
             }
         }
+
         if self.remaining > 0 {
             let len = self.remaining.min(bytes.len() - offset);
             offset += len;
             self.remaining -= len;
             completed += u64::from(self.remaining == 0);
         }
+
         let first_start = offset;
         let mut tail_start = offset;
         let mut first_end = None;

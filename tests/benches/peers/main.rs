@@ -148,6 +148,7 @@ fn compare(mut options: Options) -> Result<bool> {
         let before: Vec<_> = BASELINES.iter().filter(is_selected).map(|peer| (peer, program.clone())).collect();
         available.extend(before);
     }
+
     for line in &missing {
         eprintln!("missing: {line}");
     }
@@ -157,6 +158,7 @@ fn compare(mut options: Options) -> Result<bool> {
     let versions = available.iter().map(|(p, program)| (p.key, server::version(p, program))).collect();
     let machine = Machine::collect(options.rounds, options.seconds, versions, missing);
     let mut report = Report::new(machine, &scenarios, &available.iter().map(|(p, _)| *p).collect::<Vec<_>>());
+
     let background_load = server::BackgroundLoad::start()?;
     for round in 0..options.rounds {
         for scenario in &scenarios {
@@ -173,6 +175,7 @@ fn compare(mut options: Options) -> Result<bool> {
             }
         }
     }
+
     eprint!("\r\x1b[K");
     report.machine.others_busy = background_load.utilization()?;
     print!("{}", report.table());

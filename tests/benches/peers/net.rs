@@ -141,6 +141,7 @@ impl Net {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
+
         for event in &self.events {
             let (data, flags) = (event.data.u64(), event.flags);
             if data == LISTENER_TOKEN {
@@ -218,6 +219,7 @@ impl Conn {
         let (plaintext, ciphertext) = buffer.split_at_mut(buffer.len() / 2 + TLS_RECORD_LEN);
         let outcome = receive(&self.stream, ciphertext)?;
         let (ReadOutcome::More(received) | ReadOutcome::Drained(received)) = outcome else { return Ok(outcome) };
+
         let (mut ciphertext, mut length) = (&ciphertext[..received], 0);
         while !ciphertext.is_empty() {
             tls.read_tls(&mut ciphertext)?;

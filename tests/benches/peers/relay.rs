@@ -49,6 +49,7 @@ pub fn run(port: u16) -> Result<()> {
     listener.set_nonblocking(true)?;
     let mut net = Net::new(None)?;
     net.listen(&listener)?;
+
     let mut relay = Relay::default();
     let mut buffer = vec![0; READ_BYTES];
     loop {
@@ -65,6 +66,7 @@ pub fn run(port: u16) -> Result<()> {
                 Err(error) => return Err(error).context("cannot accept"),
             }
         }
+
         for position in 0..net.readable.len() {
             let index = net.readable[position];
             loop {
@@ -81,6 +83,7 @@ pub fn run(port: u16) -> Result<()> {
                 }
             }
         }
+
         // Flush once per subscriber after all reads.
         for index in relay.dirty.drain(..) {
             net.conns[index].flush()?;

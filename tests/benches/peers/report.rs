@@ -162,6 +162,7 @@ impl Report {
                 m.others_busy * 100.0
             );
         }
+
         for row in &self.rows {
             let cpu = if row.per.is_empty() { String::new() } else { format!("µs CPU/{}", row.per) };
             let _ = writeln!(
@@ -174,6 +175,7 @@ impl Report {
             }
             out.push('\n');
         }
+
         out.push_str(
             "×: ratio to the best other server, or to a minimal relay; above 1 is better.\n\
              *: limited by the load generator, not by the server; compare CPU time instead.\n\
@@ -185,6 +187,7 @@ impl Report {
                  so a power failure can lose it; excluded from the ratios.\n",
             );
         }
+
         for line in &m.missing {
             let _ = writeln!(out, "missing: {line}");
         }
@@ -203,6 +206,7 @@ impl Report {
             }
             return;
         };
+
         let _ = write!(out, "  {:<36}", peer.title);
         let ratios = self.ratios(row, &median);
         let format_ratio = |ratio: Option<f64>| ratio.map(|r| format!("{r:.2}")).unwrap_or_default();

@@ -41,6 +41,7 @@ impl Script {
         payload.extend_from_slice(filler);
         let (stamp, _) = payload.split_first_chunk_mut().expect("payload is shorter than its stamp");
         write_stamp(stamp, publisher, 0);
+
         let repeats = (LAP_MESSAGES / channels.len()).min(LAP_BYTES / payload.len() / channels.len()).max(1);
         let (mut lap, mut offsets) = (Vec::new(), Vec::new());
         for channel in std::iter::repeat_n(channels, repeats).flatten() {

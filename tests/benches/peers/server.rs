@@ -56,6 +56,7 @@ impl Deployment {
         let shared = temp_dir()?;
         let certificate = (needs == Feature::Tls).then(|| shared.path().join("certificate.pem"));
         let tls = certificate.as_deref().map(generate_certificate).transpose()?;
+
         let mut servers = Vec::new();
         if needs == Feature::Cluster {
             let mut other_port = None;
@@ -68,6 +69,7 @@ impl Deployment {
         } else {
             servers.push(Server::start(peer, program, certificate.as_deref(), None)?);
         }
+
         Ok(Deployment { servers, tls, _shared: shared })
     }
 
@@ -114,10 +116,12 @@ impl Server {
         let port = free_port()?;
         let mut command = Command::new(program);
         (peer.configure)(&mut command, &Launch { dir: dir.path(), port, certificate, pair })?;
+
         let database = peer.features.contains(&Feature::Postgres).then(start_postgres).transpose()?;
         command.envs(database.iter().map(|[primary, _]| ("HUBBUB_STORE", primary.url("postgres"))));
         let log = File::create(dir.path().join("log"))?;
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+
         // A child inherits the CPU affinity of the thread that spawns it.
         pin(SERVER_CORE)?;
         let child = command.spawn().with_context(|| format!("cannot start {}", program.display()));
@@ -163,6 +167,7 @@ impl Server {
         if let Some([primary, _]) = &self.database {
             return Ok(primary.sql("postgres", "SELECT pg_table_size('hubbub.message')").parse()?);
         }
+
         let mut bytes = 0;
         let mut dirs = vec![self.dir.path().to_owned()];
         while let Some(dir) = dirs.pop() {
@@ -204,6 +209,7 @@ fn start_postgres() -> Result<[Postgres; 2]> {
     both.set(SERVER_CORE);
     both.set(LOAD_CORE);
     sched_setaffinity(None, &both)?;
+
     let primary = Postgres::start(&[]).context("PostgreSQL is not installed")?;
     let replica = primary.replica(&[]);
     primary.enable_synchronous_replication();
@@ -287,9 +293,11 @@ fn build_hub(peer: &Peer) -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("HUBBUB_TESTS_HUBBUBD") {
         return Ok(path.into());
     }
+
     let exe = std::env::current_exe()?;
     let release = exe.ancestors().nth(2).context("benchmark is not in target/release/deps")?;
     let target = release.parent().context("benchmark is not in target/release/deps")?;
+
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let status = Command::new(cargo)
         .args(["build", "--release", "-p", "hubbub-server", "--manifest-path"])
@@ -351,6 +359,7 @@ fn generate_certificate(file: &Path) -> Result<Arc<ClientConfig>> {
     std::fs::write(file, generated.cert.pem() + &generated.signing_key.serialize_pem())?;
     let mut roots = RootCertStore::empty();
     roots.add(generated.cert.into())?;
+
     // Pin the cipher suite, because the servers prefer different key lengths.
     let mut provider = default_provider();
     provider.cipher_suites = vec![cipher_suite::TLS13_AES_256_GCM_SHA384];

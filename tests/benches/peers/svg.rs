@@ -53,6 +53,7 @@ pub fn plot(report: &Report) -> String {
         panel.draw(report, &mut out);
         out.push_str("</g>\n");
     }
+
     for (n, peer) in report.peers.iter().enumerate() {
         let x = 20.0 + n as f64 * (width - 20.0) / report.peers.len() as f64;
         let y = 2.0 * HEIGHT + LEGEND / 2.0;
@@ -87,11 +88,13 @@ impl Panel {
             let _ = writeln!(out, "<text x=\"{LEFT}\" y=\"60\">not measured in this run</text>");
             return;
         };
+
         let (low, high) = (low.log10().floor(), high.log10().ceil().max(low.log10().floor() + 1.0));
         let first = self.points[0].1.log10();
         let last = self.points[self.points.len() - 1].1.log10();
         let scale_x = |v: f64| LEFT + (v.log10() - first) / (last - first) * (WIDTH - LEFT - RIGHT);
         let scale_y = |v: f64| HEIGHT - BOTTOM - (v.log10() - low) / (high - low) * (HEIGHT - TOP - BOTTOM);
+
         for power in low as i32..=high as i32 {
             let y = scale_y(10f64.powi(power));
             let _ = writeln!(
@@ -103,6 +106,7 @@ impl Panel {
                 abbreviate(10f64.powi(power))
             );
         }
+
         for (_, x) in self.points {
             let _ = writeln!(
                 out,
@@ -119,6 +123,7 @@ impl Panel {
             HEIGHT - 10.0,
             self.x_label
         );
+
         for (n, line) in lines.iter().enumerate() {
             let color = COLORS[n % COLORS.len()];
             let points: Vec<_> =

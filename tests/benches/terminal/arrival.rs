@@ -30,6 +30,7 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     let mut pauses = Pauses::new(options.samples);
     let done = AtomicBool::new(false);
     let keyboard = terminal.keyboard();
+
     std::thread::scope(|scope| {
         scope.spawn(|| type_until_done(&keyboard, &done));
         let result = (0..options.samples).try_for_each(|number| {

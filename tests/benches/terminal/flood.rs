@@ -18,6 +18,7 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     let process = terminal.process();
     let output =
         || terminal.wait_for_view(TIMEOUT, |view| Some((view.bytes_written(), view.updates(), view.bursts())));
+
     let idle_rss = process.rss();
     let cpu = process.cpu_time();
     let before = output().unwrap_or_default();
@@ -26,10 +27,12 @@ pub fn measure(options: &Options, hub: &Hub, table: &mut Table) -> Result<()> {
     std::thread::sleep(WARM_UP);
     let warm_rss = process.rss();
     std::thread::sleep(Duration::from_secs(options.seconds).saturating_sub(started.elapsed()));
+
     let cpu = process.cpu_time() - cpu;
     let after = output().unwrap_or_default();
     let seconds = started.elapsed().as_secs_f64();
     let final_rss = process.rss();
+
     let sent = flood.stop()?;
     let marker = sent.last_marker();
     let shown = terminal.wait_for_within(TIMEOUT, |screen| find_text(screen, &marker));

@@ -104,6 +104,7 @@ const BENCHMARKS: &[Benchmark] = &[
 fn measure(options: &Options) -> Result<()> {
     ensure!(options.rounds > 0 && options.samples > 0, "--rounds and --samples must be at least 1");
     ensure!(options.seconds > 2, "--seconds must be at least 3, because memory growth is measured after the first 2");
+
     let mut table = Table::default();
     for round in 0..options.rounds {
         for (name, benchmark) in BENCHMARKS.iter().filter(|(name, _)| name.contains(&options.only)) {

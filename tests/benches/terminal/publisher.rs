@@ -118,16 +118,19 @@ fn send(mut stream: TcpStream, rate: u32, stopped: &AtomicBool) -> Result<FloodS
         messages = messages.max(due);
         std::thread::sleep(TICK);
     }
+
     let ended_at = Instant::now();
     if messages == 0 {
         bail!("flood stopped before its first message");
     }
+
     // Any response is an error.
     reader.set_nonblocking(true)?;
     let mut response = [0; 512];
     if let Ok(count @ 1..) = reader.read(&mut response) {
         bail!("hub rejected the flood: {}", String::from_utf8_lossy(&response[..count]));
     }
+
     // Read until EOF, so that the hub has processed every message before the socket is closed.
     reader.set_nonblocking(false)?;
     stream.shutdown(std::net::Shutdown::Write)?;

@@ -127,6 +127,7 @@ impl Builder {
             (Some(path), _) => path.clone(),
             (None, temp) => temp.as_ref().expect("a temporary home exists if none was set").path().to_owned(),
         };
+
         let program = self.program.unwrap_or_else(binaries::hubbub);
         let mut command = CommandBuilder::new(&program);
         if !self.servers.is_empty() {
@@ -141,6 +142,7 @@ impl Builder {
         for (name, value) in &self.env {
             command.env(name, value);
         }
+
         let pair = native_pty_system()
             .openpty(pty_size(self.rows, self.columns))
             .unwrap_or_else(|e| panic!("failed to open a pseudo-terminal: {e}"));
@@ -150,6 +152,7 @@ impl Builder {
             .unwrap_or_else(|e| panic!("failed to start {}: {e}", program.display()));
         // The reader gets EOF only after every handle to this side is closed.
         drop(pair.slave);
+
         let output = pair.master.try_clone_reader().unwrap_or_else(|e| panic!("failed to clone the PTY reader: {e}"));
         let input = pair.master.take_writer().unwrap_or_else(|e| panic!("failed to take the PTY writer: {e}"));
         let input = Arc::new(Mutex::new(input));

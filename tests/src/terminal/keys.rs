@@ -43,6 +43,7 @@ pub fn encode(key: &str) -> Option<String> {
         }
         name = rest;
     }
+
     let modifier = 1 + u8::from(shift) + 2 * u8::from(alt) + 4 * u8::from(ctrl);
     if let Some(letter) = find(CURSOR_KEYS, name) {
         return Some(match modifier {
@@ -65,6 +66,7 @@ pub fn encode(key: &str) -> Option<String> {
     if name == "tab" && shift && !alt && !ctrl {
         return Some("\x1b[Z".into());
     }
+
     let plain = match find(SINGLE_BYTE_KEYS, name) {
         Some(_) if shift || (ctrl && name != "space") => return None,
         Some(_) if ctrl => '\0',

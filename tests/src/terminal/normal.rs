@@ -83,6 +83,7 @@ impl Rule {
             }
             end += width;
         }
+
         let is_alphanumeric = |c: Option<&char>| c.is_some_and(|c| c.is_alphanumeric());
         // A word such as "re-decade" is not an origin suffix, which contains a digit and ends at a
         // word boundary.
@@ -116,6 +117,7 @@ fn duration_len(text: &[char], start: usize) -> Option<(usize, usize)> {
     if before.is_some_and(continues_token) {
         return None;
     }
+
     let rest = &text[start..];
     let spaces = rest.iter().take_while(|c| **c == ' ').count();
     let number = &rest[spaces..];

@@ -172,6 +172,7 @@ impl Shared {
             if view.record_output {
                 view.bytes.extend_from_slice(&chunk);
             }
+
             let responses = std::mem::take(&mut view.parser.callbacks_mut().responses);
             drop(view);
             self.changed.notify_all();
@@ -181,6 +182,7 @@ impl Shared {
                 let _ = input.write_all(&responses).and_then(|()| input.flush());
             }
         }
+
         self.view().closed = true;
         self.changed.notify_all();
     }

@@ -23,6 +23,7 @@ pub fn assert_screen(terminal: &Terminal, name: &str) {
             .unwrap_or_else(|e| panic!("{}: {e}", path.display()));
         return;
     }
+
     let expected = std::fs::read_to_string(&path)
         .unwrap_or_else(|e| panic!("{}: {e}; {UPDATE_VAR}=1 creates it", path.display()));
     let is_match = |screen: &vt100::Screen| (normalize(&screen_text(screen)) == expected).then_some(());

@@ -14,11 +14,13 @@ fn compare(protocol: &str, broker: &str, args: &[&str]) {
     };
     let hub = Hub::with(PORTS);
     let (Some(actual), Some(mut broker)) = (run(hub.port(protocol).port()), program(broker)) else { return };
+
     let addr = port::reserve();
     broker.args(args).args(["-p", &addr.port().to_string()]);
     let _broker = Program::start(broker);
     wait::until("the broker", || TcpStream::connect(addr).ok());
     let expected = run(addr.port()).unwrap();
+
     let differences = actual.lines().zip(expected.lines()).filter(|(actual, expected)| actual != expected);
     let differences: String =
         differences.map(|(actual, expected)| format!("hub:    {actual}\nbroker: {expected}\n")).collect();
@@ -44,8 +46,10 @@ fn documented_bridge_copies_all_retained_messages() {
         broker.arg("-c").arg(path);
         Some(Program::start(broker))
     };
+
     let Some(old) = start("") else { return };
     wait::until("the broker", || TcpStream::connect(addr).ok());
+
     let mut writer = Mqtt { socket: Socket::connect(addr), session_present: false, code: 0 };
     writer.socket.send(packet(0x10, &[b"\0\x04MQTT\x04\x02\0\0\0\0"]));
     writer.expect(0x20);

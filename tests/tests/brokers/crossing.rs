@@ -16,6 +16,7 @@ fn mqtt_publish_reaches_other_protocols_across_cluster() {
     nats.exchange("SUB home.*.temp 1");
     let mut stream = hub.stream("/home.kitchen.temp/json", &[]);
     cluster.wait_joined();
+
     Connect { id: "sensor", ..Connect::default() }.connect(cluster.hub(0)).publish(
         "home/kitchen/temp",
         "21.5",

@@ -48,6 +48,7 @@ fn retained_messages_may_exceed_queue_limit() {
     for _ in 0..3_000 {
         writer.expect(0x40);
     }
+
     for qos in [0, 1] {
         let mut reader = Connect::default().connect(&hub);
         reader.subscribe("#", qos);

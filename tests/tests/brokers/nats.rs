@@ -13,6 +13,7 @@ fn service_errors_are_translated_in_both_directions() {
     let (mut nats, mut native) = (Nats::connect(&hub, ""), hub.client(Encoding::Json));
     assert!(nats.exchange("SUB _INBOX.a 1|PUB fibonacci _INBOX.a 1|x").contains("|Nats-Service-Error-Code: 400|"));
     assert!(nats.exchange("PUB $JS.API.INFO _INBOX.a 0|").contains("JetStream not enabled"));
+
     nats.exchange("SUB add q 2|SUB $SRV.PING 3");
     native.send("request add 1");
     let request = nats.lines(2);
@@ -45,6 +46,7 @@ fn info_announces_new_servers_and_shutdown() {
     client.exchange(r#"CONNECT {"protocol":1}"#);
     let other = cluster.builder_for(1).start();
     assert_eq!(client.next_info()["connect_urls"], json!([cluster.hub(0).port("nats"), other.port("nats")]));
+
     cluster.hub(0).terminate();
     while client.next_info()["ldm"] != true {}
     assert_eq!(client.info["connect_urls"], json!([other.port("nats")]));

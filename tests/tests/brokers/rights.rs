@@ -46,11 +46,13 @@ fn acl_applies_to_mqtt_clients() {
     for filter in ["secret", "secret/#", "+", "$share/g/secret", "$share/g/secret/+", "$sys/#"] {
         assert_eq!(client.subscribe(filter, 0), NOT_AUTHORIZED, "{filter}");
     }
+
     // `team/#` also matches `team`, which Ann may not read, whether retained or live.
     root.publish("team", "retained", true);
     assert_eq!(client.subscribe("team/#", 0), 0);
     root.publish("team", "live", false);
     client.assert_no_packets();
+
     admin.call("account delete ann").ok();
     assert_eq!(client.expect(0xe0)[0], NOT_AUTHORIZED);
 }
@@ -62,17 +64,20 @@ fn persistent_session_does_not_bypass_acl() {
     let mut app = ann.connect(&hub);
     assert_eq!(["team/a", "team/b"].map(|filter| app.subscribe(filter, 1)), [1, 1]);
     app.disconnect();
+
     let publish = |admin: &mut Client| {
         ["a", "b"].map(|name| admin.call(&format!("publish team.{name} x")).json()["subscribers"].clone())
     };
     publish(&mut admin);
     assert!(!Connect { token: &create_token(&mut admin, "bob"), ..ann }.connect(&hub).session_present);
     assert_eq!(Connect { token: &create_token(&mut admin, "ann can=read=team.b"), ..ann }.connect(&hub).code, NOT_AUTHORIZED);
+
     admin.call("deny ann team.a").ok();
     let mut app = ann.connect(&hub);
     publish(&mut admin);
     assert_eq!([app.receive_and_ack(), app.receive_and_ack()], ["team/b x"; 2]);
     app.assert_no_packets();
+
     admin.call("deny ann team.b").ok();
     hubbub_tests::wait::until("the subscription to end", || (publish(&mut admin) == [0, 0]).then_some(()));
 }
@@ -88,9 +93,11 @@ fn acl_applies_to_nats_clients() {
     }
     assert_eq!(client.exchange("PUB secret 0|"), violation("Publish", "secret"));
     assert!(client.exchange("SUB team.* 1|PUB fibonacci team.in 1|7").contains("Nats-Service-Error-Code: 403"));
+
     admin.call("allow ann %24SRV.> read-write").ok();
     assert!(!client.exchange("PUB $SRV.PING team.in 0||SUB $SRV.PING 2|SUB team.add q 3").contains("fibonacci"));
     assert_eq!(admin.call("request team.add 1").code(), "no-such-service");
+
     admin.call("deny ann team.*").ok();
     assert_eq!(client.lines(2), ["team.*", "team.add"].map(|name| violation("Subscription", name)).join("|"));
     admin.call("account delete ann").ok();

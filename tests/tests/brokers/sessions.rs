@@ -48,6 +48,7 @@ fn durable_message_is_in_session_before_puback(disk: &Storage) {
         assert_eq!(sensor.publish("a", &n.to_string(), false), 0);
     }
     hub.kill();
+
     let hub = disk.hub().start();
     let mut app = APP.connect(&hub);
     for n in 0..10 {
@@ -124,8 +125,10 @@ fn sessions_and_messages_expire_and_reconnect_cancels_will() {
     reader.subscribe("will/+", 0);
     reader.socket.send(packet(0x33, &[&text("a"), &[0, 1, 5, 0x02, 0, 0, 0, 1], b"for a second"]));
     reader.expect(0x40);
+
     let reconnecting = Connect { id: "back", will: Some(("will/back", 1)), ..APP };
     let _connections = (reconnecting.connect(&hub), reconnecting.connect(&hub));
+
     let short_lived = Connect { id: "short", expiry_s: 2, will: Some(("will/short", 200)), ..APP };
     drop(short_lived.connect(&hub));
     assert_eq!(reader.receive_and_ack(), "will/short gone");
@@ -145,6 +148,7 @@ fn session_keeps_first_ten_thousand_messages() {
     writer.socket().send((0..10_100).map(|n| format!("publish a {n}\n")).collect::<String>());
     writer.call("ping").ok();
     hub.wait_for_log("MQTT session queue is full; dropping new messages");
+
     let mut app = APP.connect(&hub);
     for n in 0..10_000 {
         assert_eq!(app.receive_and_ack(), format!("a {n}"));
@@ -159,11 +163,13 @@ fn session_follows_client_to_another_server() {
     first.subscribe("a", 1);
     cluster.client(1, Encoding::Text).call("publish a unanswered").ok();
     first.message();
+
     let mut second = APP.connect(cluster.hub(1));
     assert_eq!((first.expect(0xe0)[0], &*second.receive_and_ack()), (0x8e, "a unanswered"));
     cluster.client(0, Encoding::Text).call("publish a next").ok();
     assert_eq!(second.receive_and_ack(), "a next");
     second.assert_no_packets();
+
     let _clean = Connect { expiry_s: 0, ..APP }.connect(cluster.hub(0));
     assert_eq!(second.expect(0xe0)[0], 0x8e);
 }
@@ -176,12 +182,14 @@ fn peers_queue_for_session_of_stopped_server() {
         app.subscribe("a", 1);
         cluster.wait_joined();
         stop(&mut cluster, 0);
+
         for index in [1, 2] {
             assert_eq!(Connect::default().connect(cluster.hub(index)).publish("a", "missed", false), 0);
         }
         Connect::default().connect(cluster.hub(1)).publish("state", "on", true);
         let mut app = APP.connect(cluster.hub(2));
         assert_eq!([app.receive_and_ack(), app.receive_and_ack()], ["a missed"; 2]);
+
         cluster.restart(0);
         cluster.wait_joined();
         let mut late = Connect::default().connect(cluster.hub(0));

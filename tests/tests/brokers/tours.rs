@@ -27,6 +27,7 @@ fn start_fixture() -> Fixture {
     std::fs::write(&certificate, generated.cert.pem()).unwrap();
     std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
     let tls = ["--tls-cert", &certificate, "--tls-key", &key].map(str::to_owned);
+
     let cluster = Cluster::with(2, move |_, hub| hub.args(PORTS).args(tls.clone()));
     cluster.wait_joined();
     let mut admin = cluster.hub(0).operator();
@@ -56,6 +57,7 @@ fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) 
         if !matches!(expected, "restart" | "kill") {
             continue;
         }
+
         let mut admin = cluster.hub(0).operator();
         let is_mqtt = |client: &serde_json::Value| client["encoding"] == "mqtt";
         wait::until("the MQTT client to disconnect", || {
@@ -69,6 +71,7 @@ fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) 
         wait::until("the message to be stored", || {
             admin.call("sessions").json()["sessions"].as_array()?.iter().any(has_stored).then_some(())
         });
+
         cluster.wait_joined();
         if line == "restart" {
             cluster.terminate(0);
@@ -154,6 +157,7 @@ fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Opt
     wait::until("the other server in INFO", || {
         Nats::connect(cluster.hub(0), "").info["connect_urls"].get(1).cloned()
     });
+
     let Some(mut next_line) = start(certificate, &cluster.hub(0).port("nats").port().to_string()) else { return };
     let mut admin = cluster.hub(1).operator();
     for expected in "wrong password|closed|team.t 21 C|team.t 21 C|hihi|HI|call|kill|moved|welcome".split('|')
@@ -206,6 +210,7 @@ async fn run_async_nats_client(certificate: String, url: String, report: impl Fn
         ConnectErrorKind::AuthorizationViolation
     );
     report("wrong password");
+
     let (event_sender, mut events) = futures::channel::mpsc::unbounded();
     let options = login("correct-horse").event_callback(move |event| {
         let _ = event_sender.unbounded_send(event);
@@ -215,6 +220,7 @@ async fn run_async_nats_client(certificate: String, url: String, report: impl Fn
     client.publish("secret", "".into()).await.unwrap();
     while !events.next().await.unwrap().to_string().contains("secret") {}
     report("closed");
+
     let mut subs = [
         client.subscribe("team.*").await.unwrap(),
         client.queue_subscribe("team.t", "g".into()).await.unwrap(),
@@ -231,6 +237,7 @@ async fn run_async_nats_client(certificate: String, url: String, report: impl Fn
             message.headers.unwrap().get("unit").unwrap()
         ));
     }
+
     let service = client.service_builder().start("twice", "1.0.0").await.unwrap();
     tokio::spawn(service.endpoint("team.do.twice").await.unwrap().for_each(|request| async move {
         request.respond(Ok(request.message.payload.repeat(2).into())).await.unwrap();
@@ -243,6 +250,7 @@ async fn run_async_nats_client(certificate: String, url: String, report: impl Fn
     let stats: async_nats::service::Stats = serde_json::from_slice(&call("$SRV.STATS.upper").await).unwrap();
     let info: async_nats::service::Info = serde_json::from_slice(&call("$SRV.INFO.upper").await).unwrap();
     assert_eq!((stats.endpoints[0].requests, &*info.endpoints[0].subject), (1, "upper"));
+
     report("call");
     report("kill");
     while events.next().await != Some(Event::Connected) {}

@@ -30,12 +30,14 @@ fn acl_applies_on_every_server() {
     let (mut ann, _) = login_with_new_token(&cluster, 1, "ann");
     ann.call("subscribe team.x").ok();
     assert_eq!(ann.call("subscribe ops").code(), "not-allowed");
+
     let mut anonymous = cluster.client(2, Encoding::Text);
     for line in ["subscribe team.x", "history team.x", "publish team.x hi", "channels", "clients", "name ann"]
     {
         let reply = anonymous.call(line);
         assert!(["not-allowed", "name-taken"].contains(&reply.code()), "{line}: {reply:?}");
     }
+
     let (mut other, _) = login_with_new_token(&cluster, 2, "ann");
     other.call("publish team.x hello").ok();
     assert_eq!(ann.event().get("data"), "hello");
@@ -56,14 +58,17 @@ fn returning_server_applies_missed_acl_changes() {
     deny_anonymous_access(&cluster);
     let (mut ann, id) = login_with_new_token(&cluster, 1, "ann");
     let (mut other, _) = login_with_new_token(&cluster, 2, "ann");
+
     cluster.pause(1);
     cluster.kill(2);
     let mut admin = cluster.hub(0).operator();
     admin.call(&format!("token delete {id}")).ok();
     admin.call("deny ann team.>").ok();
     assert!(other.next_event().is_none());
+
     cluster.resume(1);
     assert!(ann.expect_close("not-allowed").contains("revoked"));
+
     cluster.restart(2);
     let (mut ann, _) = login_with_new_token(&cluster, 2, "ann");
     assert_eq!(ann.call("publish team.x hi").code(), "not-allowed");

@@ -14,6 +14,7 @@ fn concurrent_history_requests_do_not_displace_messages() {
     }
     let mut reader = cluster.client(0, Encoding::Json);
     reader.call("subscribe calm").ok();
+
     // 480 responses of 280 kB each are twice a link's queue limit.
     let mut requesters: Vec<Client> = (0..30).map(|_| cluster.client(0, Encoding::Json)).collect();
     for round in 0..2 {

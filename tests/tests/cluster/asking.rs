@@ -23,12 +23,14 @@ fn direct_message_finds_recipient_on_any_server(encoding: Encoding) {
     for name in ["ann@alpha", "bob@beta", "carl@beta", "Carl@gamma"] {
         wait_resolvable(&cluster, name);
     }
+
     ann.call("msg bob by the bare name").ok();
     assert_eq!(bob.line(), "<ann> by the bare name");
     ann.call("msg BOB@Beta exactly").ok();
     assert_eq!(bob.line(), "<ann> exactly");
     bob.call("msg ann back").ok();
     assert_eq!(ann.line(), "<bob> back");
+
     let (code, message) = ann.call("msg carl which one?").error();
     assert_eq!(code, "ambiguous");
     assert!(message.contains("carl@beta") && message.contains("carl@gamma"), "{message}");
@@ -36,12 +38,14 @@ fn direct_message_finds_recipient_on_any_server(encoding: Encoding) {
     assert_eq!(carls[1].line(), "<ann> you");
     bob.call("msg carl the one of this server").ok();
     assert_eq!(carls[0].line(), "<bob> the one of this server");
+
     for unknown in ["dora", "dora@beta", "ann@beta", "bob@nowhere"] {
         assert_eq!(ann.call(&format!("msg {unknown} hello")).code(), "no-such-client", "{unknown}");
     }
     for client in [&mut ann, &mut bob].into_iter().chain(&mut carls) {
         client.assert_no_events();
     }
+
     drop(bob);
     wait::until("bob's disconnect to propagate", || {
         (ann.call("whois bob").lines()[0].starts_with("error no-such-client")).then_some(())
@@ -58,6 +62,7 @@ fn direct_message_reaches_all_connections_of_recipient(encoding: Encoding) {
     wait::until("all of ann's connections to be listed", || {
         bob.call("whois ann").lines().join(" ").contains("connections").then_some(())
     });
+
     for to in ["ann", "ann@beta", "ann@gamma"] {
         bob.call(&format!("msg {to} hi")).ok();
         assert!(anns.iter_mut().all(|ann| ann.line() == "<bob> hi"), "{to}");
@@ -174,6 +179,7 @@ fn every_server_returns_same_results() {
     for name in ["ann@alpha", "bob@beta", "eve@gamma", "asker0@alpha", "asker1@beta", "asker2@gamma"] {
         wait_resolvable(&cluster, name);
     }
+
     let mut query_all = |command: &str, key: &str| -> Vec<Value> {
         let mut results = observers.iter_mut().map(|observer| normalized_rows(observer.call(command).json(), key));
         let first = results.next().unwrap();
@@ -188,6 +194,7 @@ fn every_server_returns_same_results() {
         names.sort();
         names
     };
+
     let clients = query_all("clients", "clients");
     assert_eq!(names(&clients), ["ann", "asker0", "asker1", "asker2", "bob", "eve"]);
     let row = clients.iter().find(|row| row["name"] == "ann").unwrap();
@@ -206,6 +213,7 @@ fn every_server_returns_same_results() {
     let history = query_all("history chat", "messages");
     assert_eq!(history.len(), 12);
     assert_eq!(query_all("history chat 5", "messages").len(), 5);
+
     for observer in &mut observers {
         let whois = observer.call("whois ann");
         assert_eq!(whois.json()["server"], "alpha");
@@ -249,6 +257,7 @@ fn pipelined_commands_get_complete_replies_in_order() {
     for (index, server) in NAMES[..3].iter().enumerate() {
         wait_resolvable(&cluster, &format!("p{index}@{server}"));
     }
+
     for round in 0..30 {
         let mut socket = cluster.hub(round % 3).socket();
         socket.send(

@@ -42,6 +42,7 @@ fn subscriber_moving_between_servers_misses_nothing() {
             }
         }
     };
+
     let published: Vec<u64> = thread::scope(|scope| {
         let publishers: Vec<_> = (0..3)
             .map(|index| {
@@ -62,6 +63,7 @@ fn subscriber_moving_between_servers_misses_nothing() {
         stop.store(true, Ordering::Relaxed);
         publishers.into_iter().map(|publisher| publisher.join().unwrap()).collect()
     });
+
     let mut client = cluster.client(0, Encoding::Json);
     subscribe(&mut client, cursor.clone());
     collect(&mut client, &mut cursor);

@@ -158,6 +158,7 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
     assert_eq!(missing(&reply.json()["missing"]), ["gamma"]);
     let listed = reply.json()["clients"].as_array().unwrap();
     assert!(listed.iter().any(|client| client["name"] == "ann") && listed.iter().any(|client| client["name"] == "bob"));
+
     let mut n = 0;
     while stopped.elapsed() < duration {
         // The remaining servers keep delivering.
@@ -173,6 +174,7 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
         n += 1;
         std::thread::sleep(Duration::from_millis(20)); // publish interval
     }
+
     cluster.resume(2);
     report_time("convergence after resuming", cluster.wait_joined_within(wait::DEFAULT_TIMEOUT));
 
@@ -195,6 +197,7 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
     if !expect_dead {
         assert_eq!(trackers[2].missed, 0, "messages published during the suspension must not be lost");
     }
+
     for hub in cluster.hubs() {
         let reply = hub.client(Encoding::Json).call("clients");
         for name in names {
@@ -202,12 +205,14 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
             assert_eq!(rows.count(), 1, "{name} at {}: {:?}", hub.addr(), reply.json());
         }
     }
+
     let server_events: Vec<String> = crate::sys_events(&mut watcher);
     if expect_dead {
         assert_eq!(server_events, ["$sys.server.down gamma", "$sys.server.joined gamma"]);
     } else {
         assert_eq!(server_events, [""; 0], "no server should have been declared dead");
     }
+
     let mut carl_events = client_watcher.drain_events();
     carl_events.retain(|event| event.is_message() && event.get("data")["name"] == "carl");
     let carl_events: Vec<_> = carl_events.iter().map(|event| (event.get("channel"), &event.get("data")["reason"])).collect();
@@ -217,6 +222,7 @@ fn check_suspended_server(duration: Duration, expect_dead: bool) {
     } else {
         assert!(carl_events.is_empty(), "{carl_events:?}");
     }
+
     for index in [0, 1] {
         let log = cluster.hub(index).log();
         assert!(!log.contains("declared this server dead"), "only gamma may be declared dead:\n{log}");

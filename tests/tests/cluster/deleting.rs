@@ -15,6 +15,7 @@ fn deletion_reaches_suspended_server_and_is_permanent() {
         wait::until("the channels", || (channels(index).as_array().unwrap().len() == 2).then_some(()));
     }
     cluster.client(1, Encoding::Json).call("publish plans hi").ok();
+
     // The third server misses the deletion.
     cluster.hub(2).pause();
     bob.call("delete plans").ok();
@@ -25,6 +26,7 @@ fn deletion_reaches_suspended_server_and_is_permanent() {
             (names == [json!("plans.more")]).then_some(())
         });
     }
+
     // A recreated channel inherits nothing from the deleted one.
     cluster.client(1, Encoding::Json).call("create plans").ok();
     wait::until("the new channel", || (channels(2).as_array().unwrap().len() == 2).then_some(()));

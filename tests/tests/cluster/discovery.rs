@@ -20,6 +20,7 @@ fn check_zero_config_discovery(count: usize) {
             assert_eq!(row["peer_addr"], hub.peer_addr().to_string());
             assert_eq!(row["pid"], hub.process().0);
         }
+
         let hello = client.call_json(serde_json::json!({"op": "hello"}));
         let addrs = hello.json()["servers"].as_array().unwrap();
         assert_eq!(addrs[0], hub.addr().to_string(), "the local address should be first");
@@ -49,11 +50,13 @@ fn join_and_leave_are_published_as_events() {
     for watcher in &mut watchers {
         watcher.call("subscribe $sys.server.*").ok();
     }
+
     cluster.push(cluster.builder_for(2).start());
     cluster.wait_joined();
     for watcher in &mut watchers {
         assert_eq!(sys_events(watcher), ["$sys.server.joined gamma"]);
     }
+
     cluster.terminate(2);
     for watcher in &mut watchers {
         assert_eq!(watcher.message().get("channel"), "$sys.server.left");
@@ -88,11 +91,13 @@ fn differently_named_clusters_stay_separate() {
     // Even an explicit `--join` does not cross clusters.
     let join = cluster.hub(0).peer_addr().to_string();
     let stray = hub::builder().name("stray").args(["--cluster", "red", "--join", &join]).start();
+
     let mut subscriber = stray.operator();
     subscriber.call("subscribe ops").ok();
     for hub in cluster.hubs() {
         hub.client(Encoding::Json).call("publish ops hello").ok();
     }
+
     wait_converged(&[&stray], DEFAULT_TIMEOUT);
     wait_converged(&even, DEFAULT_TIMEOUT);
     subscriber.assert_no_events();

@@ -31,6 +31,7 @@ fn unauthenticated_peer_connections_get_no_response() {
         ("a command", b"clients\nquit\n".to_vec()),
         ("a frame", hubbub_tests::wire::frame(br#"{"op":"ping","id":1}"#)),
     ];
+
     let started = Instant::now();
     let mut sockets: Vec<(&str, Socket)> = Vec::new();
     for (label, bytes) in &attacks {
@@ -42,6 +43,7 @@ fn unauthenticated_peer_connections_get_no_response() {
     // Far more than the limit of concurrent handshakes.
     let idle: Vec<Socket> =
         (0..400).filter_map(|_| Socket::try_connect(cluster.hub(0).peer_addr()).ok()).collect();
+
     for (label, mut socket) in sockets {
         let response = socket.read_to_end();
         assert!(response.is_empty(), "{label} got a response: {response:?}");
@@ -50,6 +52,7 @@ fn unauthenticated_peer_connections_get_no_response() {
         assert!(socket.read_to_end().is_empty());
     }
     report_time("closing all intruders", started.elapsed());
+
     let growth = cluster.hub(0).process().peak_rss().saturating_sub(before);
     assert!(growth < MAX_RSS_GROWTH, "grew by {} KiB", growth >> 10);
     canary.assert_healthy();
@@ -86,6 +89,7 @@ fn invalid_datagrams_are_ignored() {
     let before = cluster.hub(0).process().rss();
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.connect(cluster.hub(0).peer_addr()).unwrap();
+
     for n in 0..PACKETS {
         let length = match n % 10 {
             0 => 0,
@@ -99,6 +103,7 @@ fn invalid_datagrams_are_ignored() {
         }
         let _ = socket.send(&packet);
     }
+
     canary.assert_healthy();
     let growth = cluster.hub(0).process().peak_rss().saturating_sub(before);
     assert!(growth < MAX_RSS_GROWTH, "grew by {} KiB", growth >> 10);
@@ -127,6 +132,7 @@ fn replayed_datagrams_do_not_revive_dead_server() {
         let length = tap.recv(&mut buffer).unwrap();
         packets.push(buffer[..length].to_vec());
     }
+
     ghost.process().signal(rustix::process::Signal::KILL);
     ghost.wait_exit();
     for _ in 0..200 {
@@ -146,6 +152,7 @@ fn replayed_datagrams_do_not_revive_dead_server() {
     // A joining server triggers gossip, which would spread any remaining record of the ghost.
     cluster.push(cluster.builder_for(2).start());
     cluster.wait_joined();
+
     let events = sys_events(&mut watcher);
     let joined = events.iter().filter(|event| *event == "$sys.server.joined ghost").count();
     let down = events.iter().filter(|event| *event == "$sys.server.down ghost").count();

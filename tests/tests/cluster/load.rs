@@ -32,6 +32,7 @@ fn clients_are_redirected_to_less_loaded_server() {
         assert_eq!(closing["try"], json!([idle_addr]));
         assert!(redirected.next_event().is_none(), "the connection should be closed");
     }
+
     // Clients that decline redirects, or do not opt in, are not redirected.
     let (mut declining, reply) = hello(&cluster, Encoding::Json, false);
     assert_eq!(reply["ok"]["server"], "alpha");
@@ -42,6 +43,7 @@ fn clients_are_redirected_to_less_loaded_server() {
         let mut text_client = cluster.named(0, Encoding::Text, &format!("person{n}"));
         assert_eq!(text_client.call("ping").ok(), "pong");
     }
+
     // The library follows redirects transparently.
     let addr = cluster.hub(0).addr().to_string();
     let lib = library_client(&addr, "lib");
@@ -50,6 +52,7 @@ fn clients_are_redirected_to_less_loaded_server() {
     assert!(lib.events.drain().is_empty(), "a redirect should emit no events");
     let pinned = block_on(Options::new(&addr).follow_redirects(false).connect()).unwrap();
     assert_eq!(pinned.server_info().server, "alpha");
+
     // Most new clients go to the less loaded server.
     let newcomers: Vec<_> = (0..30).map(|n| library_client(&addr, &format!("more{n}"))).collect();
     let on_alpha = newcomers.iter().filter(|newcomer| newcomer.client.server_info().server == "alpha").count();

@@ -54,11 +54,13 @@ fn starting_with_unreachable_peer_reports_gap() {
     let mut old = cluster.client(1, Encoding::Json);
     old.call("subscribe room").ok();
     cluster.pause(1);
+
     cluster.push(cluster.builder_for(2).start());
     let mut new = cluster.client(2, Encoding::Json);
     new.call("subscribe room").ok();
     new.call("publish room lost").ok();
     assert_eq!(new.message().get("data"), "lost");
+
     cluster.resume(1);
     expect_gap_notice(&mut old, "gamma", "it was out of reach");
     expect_gap_notice(&mut new, "beta", "it was out of reach");
@@ -79,6 +81,7 @@ fn unconfirmed_subscription_gets_gap_notice() {
     let started = Instant::now();
     client.call("subscribe room").ok();
     assert!(started.elapsed() >= Duration::from_millis(700), "replied too early: {:?}", started.elapsed());
+
     cluster.resume(1);
     expect_gap_notice(&mut client, "beta", "it was out of reach");
     client.call("subscribe another").ok();
@@ -152,6 +155,7 @@ fn stalled_consumer_reads_gapless_prefix_then_eof() {
         publisher.call(&format!("publish flood {text}")).ok();
     }
     wait::until("the slow consumer to be closed", || (hub.stat("slow_consumers") == 1).then_some(()));
+
     let mut seq = 0;
     while let Some(line) = slow.socket().line_or_eof() {
         seq += 1;

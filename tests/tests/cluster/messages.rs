@@ -22,6 +22,7 @@ fn message_reaches_exact_wildcard_and_group_subscribers_everywhere() {
     for client in &mut members {
         client.call("subscribe ops.deploy group=workers").ok();
     }
+
     for index in 0..3 {
         for encoding in Encoding::ALL {
             let name = format!("{}-{}", NAMES[index], encoding.as_str());
@@ -54,6 +55,7 @@ fn remote_group_members_share_messages_without_duplicates() {
     for n in 0..JOBS {
         assert_eq!(publisher.call(&format!("publish jobs.a {n}")).json()["subscribers"], 1);
     }
+
     let mut seen = HashSet::new();
     let mut shares = [0; 3];
     wait::until("all jobs to be delivered", || {
@@ -117,6 +119,7 @@ fn concurrent_publishers_keep_their_order_on_every_server() {
     let mut member = cluster.client(1, Encoding::Json);
     member.call("subscribe flow.> group=one").ok();
     readers.push(member);
+
     let started = std::time::Instant::now();
     std::thread::scope(|scope| {
         for (index, encoding) in Encoding::ALL.into_iter().enumerate() {
@@ -163,6 +166,7 @@ fn headers_reply_json_and_large_payloads_arrive_unchanged() {
         client.call("subscribe odd").ok();
     }
     let mut ann = cluster.named(0, Encoding::Json, "ann");
+
     let mut payloads: Vec<Value> = vec![
         json!(null),
         json!(""),
@@ -188,6 +192,7 @@ fn headers_reply_json_and_large_payloads_arrive_unchanged() {
         }
         assert!(text.line().starts_with("[odd] ann: "));
     }
+
     // Payloads sent in the text encoding arrive byte for byte.
     let mut bob = cluster.named(0, Encoding::Text, "bob");
     bob.call("publish odd two  spaces, \\ and \"quotes\"").ok();
@@ -253,6 +258,7 @@ fn forwarding_stops_after_last_unsubscribe() {
     readers[1].event();
     let forwarded = received() - before;
     assert!((PAYLOAD_LEN as u64..2 * PAYLOAD_LEN as u64).contains(&forwarded), "expected one copy for both subscribers, got {forwarded} bytes");
+
     readers[0].call("unsubscribe bulk.data").ok();
     publisher.call(&command).ok();
     readers[1].event();

@@ -84,6 +84,7 @@ fn check_partition(partition: impl Fn(&Network)) {
             (view.alive == expected && is_decided).then_some(())
         });
     };
+
     // Both sides keep serving before and after they detect the partition.
     participants.publish(0, "still here", &[0, 1]);
     participants.publish(2, "me too", &[2]);
@@ -99,6 +100,7 @@ fn check_partition(partition: impl Fn(&Network)) {
         }
         std::thread::sleep(Duration::from_millis(100)); // publish interval
     }
+
     network.heal(2);
     report_time("convergence after healing", wait_converged(&all, wait::DEFAULT_TIMEOUT));
     participants.assert_connected(&hubs);
@@ -150,6 +152,7 @@ fn twenty_percent_packet_loss_causes_no_false_failures() {
     for watcher in &mut watchers {
         watcher.call("subscribe $sys.server.*").ok();
     }
+
     for index in 0..3 {
         network.block_inbound(index, "numgen inc mod 5 == 0");
     }
@@ -162,6 +165,7 @@ fn twenty_percent_packet_loss_causes_no_false_failures() {
         }
         std::thread::sleep(Duration::from_millis(50)); // publish interval
     }
+
     for index in 0..3 {
         network.heal(index);
     }

@@ -17,6 +17,7 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
     command.args(["--server", &servers, "pub", "logs", "-"]);
     let mut program = Program::start(command);
     let mut stdin = program.stdin();
+
     let (stop, written, read) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
     std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -42,6 +43,7 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
                 read.store(next, Ordering::Release);
             }
         });
+
         let wait_for_progress = || {
             let target = written.load(Ordering::Acquire) + 500;
             wait::until("lines to flow", || (read.load(Ordering::Acquire) >= target).then_some(()));
@@ -57,6 +59,7 @@ fn lines_arrive_once_and_in_order_while_each_server_restarts() {
             cluster.restart_in_place(index);
             cluster.wait_joined();
         }
+
         stop.store(true, Ordering::Release);
         let finished = program.finish();
         let total = written.load(Ordering::Acquire);
@@ -77,6 +80,7 @@ fn retry_on_another_server_is_deduplicated() {
     };
     let mut first = cluster.client(0, Encoding::Json);
     let receipts: Vec<Value> = (1..=3).map(|n| first.call_json(publish(n, false)).json().clone()).collect();
+
     // The second server has no subscribers, so it has not received these keys and must query its
     // peers.
     let mut second = cluster.client(1, Encoding::Json);
@@ -94,6 +98,7 @@ fn retry_on_another_server_is_deduplicated() {
     for n in 1..=4 {
         assert_eq!(reader.message().get("data"), n);
     }
+
     // Even without the `repeat` flag, the subscriber's server drops the duplicate.
     second.call_json(publish(5, false)).ok();
     first.call_json(publish(5, false)).ok();
@@ -109,6 +114,7 @@ fn idempotency_keys_survive_crash_of_accepting_server() {
     let mut publish = json!({"op": "publish", "channel": "ops", "data": 1, "once": "k"});
     let original = cluster.client(0, Encoding::Json).call_json(publish.clone()).json().clone();
     assert_eq!(reader.message().get("data"), 1);
+
     cluster.kill(0);
     publish["repeat"] = json!(true);
     let reply = cluster.client(1, Encoding::Json).call_json(publish);

@@ -53,6 +53,7 @@ fn json_and_errors_are_relayed_unchanged() {
         provider.call_json(json!({"op": "respond", "request_id": id, "data": {"got": data}})).ok();
         assert_eq!(client.reply("request").json(), &json!({"data": {"got": data}}));
     }
+
     client.send("request sum x");
     let id = provider.event().get("request_id").clone();
     provider.call_json(json!({"op": "respond", "request_id": id, "error": "x is no number"})).ok();
@@ -74,6 +75,7 @@ fn local_providers_are_preferred() {
         client.reply("request").ok();
     }
     remote.assert_no_events();
+
     local.call("unserve work").ok();
     client.send("request work please");
     respond(&mut remote, "work", "done elsewhere");
@@ -98,6 +100,7 @@ fn request_fails_over_when_provider_disconnects(encoding: Encoding) {
     let line = respond(&mut providers[0], "work", "done at last");
     assert!(line.ends_with(" work bob: important"), "{line}");
     assert_eq!(client.reply("request").ok(), "work: done at last");
+
     client.send("request work again");
     providers[0].event();
     drop(providers);
@@ -122,6 +125,7 @@ fn request_fails_over_when_provider_server_crashes() {
     cluster.kill(1);
     respond(&mut second, "work", "by the second");
     assert_eq!(client.reply("request").ok(), "work: by the second");
+
     client.send("request work b");
     second.event();
     cluster.kill(2);
@@ -140,6 +144,7 @@ fn request_to_remote_provider_times_out() {
     assert!(code == "timeout" && message.contains("300"), "{code}: {message}");
     let elapsed = started.elapsed();
     assert!(elapsed >= Duration::from_millis(300), "{elapsed:?}");
+
     let id = provider.event().get("request_id").clone();
     wait::until("the provider's server to drop the request", || {
         (cluster.hub(0).stat("requests_open") == 0).then_some(())
@@ -165,6 +170,7 @@ fn services_are_listed_once_with_all_their_providers() {
             client.reply("request").ok();
         }
     }
+
     for index in 0..3 {
         let reply = cluster.client(index, Encoding::Json).call("services");
         let services = reply.json()["services"].as_array().unwrap().clone();

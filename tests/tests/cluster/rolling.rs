@@ -17,6 +17,7 @@ fn draining_server_redirects_clients_to_peers() {
     let mut text = cluster.client(0, Encoding::Text);
     text.call("subscribe room").ok();
     let others = [cluster.hub(1).addr().to_string(), cluster.hub(2).addr().to_string()];
+
     cluster.terminate(0);
     let closing = loop {
         let event = json.event();
@@ -25,6 +26,7 @@ fn draining_server_redirects_clients_to_peers() {
         }
     };
     assert_eq!(closing["code"], "draining");
+
     let mut suggested: Vec<&str> =
         closing["try"].as_array().unwrap().iter().map(|addr| addr.as_str().unwrap()).collect();
     let mut expected: Vec<&str> = others.iter().map(String::as_str).collect();
@@ -32,6 +34,7 @@ fn draining_server_redirects_clients_to_peers() {
     expected.sort_unstable();
     // Both peers are suggested, even if they have not reported their load yet.
     assert_eq!(suggested, expected, "{closing}");
+
     let notice = text.line();
     assert!(others.iter().any(|addr| notice.contains(addr)), "text clients should also get an address: {notice}");
     text.expect_close("draining");
@@ -180,6 +183,7 @@ fn rolling_restart_causes_no_unreported_loss() {
         stop.store(true, Ordering::Release);
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
+
     // Each `end` message marks the end of its publisher's stream.
     for publisher in &publishers {
         wait::until("everyone to be subscribed", || {
@@ -188,6 +192,7 @@ fn rolling_restart_causes_no_unreported_loss() {
         });
         block_on(publisher.client.publish("flow", "end")).unwrap();
     }
+
     let received: Vec<Received> = streams.iter().map(|stream| receive(stream, publishers.len())).collect();
     let origins: std::collections::BTreeSet<&str> = acked.keys().map(|(origin, _)| origin.as_str()).collect();
     println!("{} messages from {} incarnations were acknowledged", acked.len(), origins.len());

@@ -12,6 +12,7 @@ fn schedules_are_listed_and_canceled_on_any_server() {
     bob.call("schedule ops 1h later").ok();
     bob.call("schedule ops 1ms soon").ok();
     assert_eq!(eve.line(), "[ops] bob: soon");
+
     let rows = eve.call("schedules").rows().to_vec();
     assert!(rows.len() == 1 && rows[0].ends_with("[ops] bob: later"), "{rows:?}");
     let cancel = format!("cancel {}", rows[0].split_whitespace().next().unwrap());
@@ -36,6 +37,7 @@ fn export_merges_all_servers_in_order_without_duplicates() {
     std::thread::scope(|scope| {
         [0, 1].map(|index| scope.spawn(move || publish(index))).map(|thread| thread.join().unwrap())
     });
+
     let exported = hubbub(cluster.hub(1), ["history", "alerts", "--export"]).ok().to_owned();
     let ids: Vec<String> = exported
         .lines()

@@ -32,6 +32,7 @@ fn only_servers_with_correct_secret_join() {
     let builder = |name: &str| hub::builder().name(name).args(join.clone());
     let beta = with_secret(builder("beta"), &right).start();
     wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
+
     let wrong_secret = with_secret(builder("wrong-key"), &wrong).start();
     let no_secret = builder("no-key").args(["--store", "memory"]).start();
     // Both the rejected servers and the server that rejected them log a warning.
@@ -42,6 +43,7 @@ fn only_servers_with_correct_secret_join() {
         });
         assert!(!log.contains(OLD) && !log.contains(NEW), "secrets must never be logged");
     }
+
     wait_converged(&[&alpha, &beta], wait::DEFAULT_TIMEOUT);
     wait_converged(&[&wrong_secret], wait::DEFAULT_TIMEOUT);
     wait_converged(&[&no_secret], wait::DEFAULT_TIMEOUT);
@@ -69,6 +71,7 @@ fn rolling_secret_rotation_keeps_cluster_connected() {
     let files = paths.clone();
     let mut cluster = Cluster::with(3, move |index, builder| with_secret(builder, &files[index]));
     cluster.wait_joined();
+
     for secrets in [&[OLD, NEW] as &[&str], &[NEW, OLD], &[NEW]] {
         for (index, path) in paths.iter().enumerate() {
             let mut watcher = cluster.client((index + 1) % 3, Encoding::Json);

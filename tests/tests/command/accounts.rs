@@ -39,10 +39,12 @@ fn saved_login_is_used_until_logout() {
     let rejected = ann(&["pub", "team.x", "hi"], "");
     assert!(rejected.failed(1).contains("to log in, run: hubbub login"), "{rejected:?}");
     assert!(ann(&["login"], "ann\nwrong password\n").failed(1).contains("wrong name or password"));
+
     let output = ann(&["login"], &format!("ann\n{PASSWORD}\n"));
     assert!(output.ok().starts_with("logged in to ") && output.stdout.ends_with(" as ann\n"), "{output:?}");
     ann(&["pub", "team.x", "hi"], "").ok();
     assert!(ann(&["whois"], "").ok().contains("account:      ann"));
+
     // An admin needs no other token.
     ann(&["welcome", "--scope=server", "hello team"], "").ok();
     let listed = ann(&["access"], "").ok().to_owned();
@@ -50,14 +52,17 @@ fn saved_login_is_used_until_logout() {
     let file = home.path().join("config/hubbub/logins.json");
     let saved = std::fs::read_to_string(&file).unwrap();
     assert!(saved.contains("tk_") && !saved.contains(PASSWORD), "{saved}");
+
     // Logging in again reuses the saved login, so the tokens that it created stay valid.
     let script_token = ann(&["token", "create", "ann", "--label", "cron"], "").ok().trim().to_owned();
     ann(&["login"], &format!("ann\n{PASSWORD}\n")).ok();
     ann(&["--token", &script_token, "pub", "team.x", "hi"], "").ok();
     assert_eq!(ann(&["access"], "").ok().matches("hubbub on ").count(), 1);
+
     assert_eq!(ann(&["logout"], "").ok(), "ann is logged out\n");
     ann(&["pub", "team.x", "hi"], "").failed(1);
     assert!(!run_as_operator(&hub, &["access"], "").ok().contains("hubbub on "));
+
     std::fs::write(&file, saved).unwrap();
     let revoked = ann(&["pub", "team.x", "hi"], "");
     assert!(revoked.failed(1).contains("your saved login is no longer valid; run hubbub login"), "{revoked:?}");
@@ -77,14 +82,17 @@ fn script_token_is_limited_to_account_permissions() {
         command.arg("--server").arg(hub.addr().to_string()).args(args);
         Program::start(command).finish()
     };
+
     ci(&["pub", "builds.shop", "ok"]).ok();
     assert!(ci(&["pub", "team.x", "hi"]).failed(1).contains("run hubbub access to see your permissions"));
     ci(&["history", "builds.shop"]).failed(1);
     // Otherwise a token could be used to create a successor before it is revoked.
     assert!(ci(&["token", "create", "ci"]).failed(1).contains("admin"));
+
     let check = |args: [&str; 3]| run_as_operator(&hub, &[&["access", "--check"], &args[..]].concat(), "");
     assert_eq!(check(["ci", "publish", "builds.x"]).ok(), "yes: ci has write on builds.>\n");
     assert_eq!(check(["ci", "read", "builds.x"]).code, Some(1));
+
     let listed = run_as_operator(&hub, &["access", "--as", "ci", "--json"], "").json();
     let id = listed[0]["tokens"][0]["id"].as_str().unwrap();
     run_as_operator(&hub, &["token", "delete", id], "").ok();
@@ -131,6 +139,7 @@ fn account_errors_are_reported_before_password_prompt() {
     run_as_operator(&hub, &["account", "change", "ann", "--password"], "a better password").ok();
     let input = "a better password\nthe best password\n";
     run_as_operator(&hub, &["account", "password", "--name", "ann"], input).ok();
+
     let mut ann = hub.client(Encoding::Text);
     ann.call("login ann the best password").ok();
     run_as_operator(&hub, &["kick", "ann", "take", "a", "walk"], "").ok();
@@ -164,6 +173,7 @@ fn password_is_not_echoed() {
     assert_eq!(terminal.exit_code(), 0);
     terminal.assert_restored();
     assert!(!output_and_files(&terminal).contains(PASSWORD));
+
     let terminal = Terminal::builder().hub(&hub).args(["login", "--name", "ann"]).start();
     terminal.wait_for_text("Password for ann:");
     terminal.type_text("half a pass\x03");
@@ -207,6 +217,7 @@ fn tui_handles_login_and_revoked_access() {
     terminal.wait_for_text("2 team.x");
     terminal.type_line("hello from bob");
     terminal.wait_for_text("bob │ hello from bob");
+
     hub.operator().call("deny bob team.x").ok();
     terminal.wait_for_text("team.x is closed to you now");
     terminal.wait_until_absent("2 team.x");

@@ -39,6 +39,7 @@ fn lists_are_printed_as_tables() {
         assert!(found.is_some(), "{args:?}: no row with {row:?} in\n{out}");
         assert!(!out.contains('\u{1b}'), "piped output must not be colored");
     };
+
     assert_table(&["clients"], &["NAME", "ADDRESS", "ENCODING"], &["bob@alpha", "127.0.0.1:", "json", "ops a.*"]);
     assert_table(&["servers"], &["NAME", "STATE", "CLIENTS"], &["alpha*", "alive", &hub.addr().to_string()]);
     assert_table(&["channels"], &["NAME", "SUBSCRIBERS", "TOPIC"], &["ops", "1", "3", "operations"]);
@@ -70,6 +71,7 @@ fn json_output_matches_hub_reply() {
         };
         assert_eq!(without_times(&printed[list]), without_times(&reply[list]), "{args:?}");
     }
+
     assert_eq!(run_json(&hub, &["whois", "bob"])["welcome"], "I am Bob");
     assert_eq!(run_json(&hub, &["whois", "bob@alpha"])["server"], "alpha");
     assert_eq!(run_json(&hub, &["whois", "--name", "me"])["name"], "me");

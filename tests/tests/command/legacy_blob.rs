@@ -214,10 +214,12 @@ fn server_resolves_address_and_inherits_no_descriptors() {
     shell.arg("--data-dir").arg(dir.path().join("data"));
     let finished = Program::start(shell).finish();
     assert!(!finished.ok().contains("held"), "{finished:?}");
+
     let server = ServerGuard::from_output(&finished);
     assert!(server.0.is_alive());
     let addr: std::net::SocketAddr = finished.json()[0]["address"].as_str().unwrap().parse().unwrap();
     assert!(addr.ip().is_loopback() && addr.port() > 0);
+
     // A bare port refers to the local machine.
     let mut command = hubbub_command();
     command.args(["legacy", "blob", "factor", "75", "--at", &addr.port().to_string()]);

@@ -46,6 +46,7 @@ fn serves_500_concurrent_clients() {
     let failed = report["blocking"]["failed"].as_object().unwrap().values().map(count).sum::<u64>();
     assert_eq!(count(&report["blocking"]["served"]) + failed, 500, "{report}");
     assert!(std::fs::read_to_string(svg).unwrap().contains("500 clients, 500 at once"));
+
     let args = ["--clients", "300", "--at-once", "20", "--no-comparison"];
     let table = points(&hub, &args);
     assert!(table.ok().contains("the server at") && !table.ok().contains("blocking"), "{table:?}");

@@ -20,6 +20,7 @@ fn messages_are_printed_as_text_raw_and_json() {
     for data in [json!("plain\u{1b}[2J\ntext"), json!({"b": [1]}), json!(7)] {
         bob.call_json(json!({"op": "publish", "channel": "ops.a", "data": data})).ok();
     }
+
     assert_eq!(text.expect_line(), "[ops.a] bob: plain\\x1b[2J⏎text");
     assert_eq!(text.expect_line(), "[ops.a] bob: {\"b\":[1]}");
     assert_eq!(text.expect_line(), "[ops.a] bob: 7");
@@ -70,6 +71,7 @@ fn group_members_share_messages() {
     bob.call("subscribe jobs").ok();
     let who = bob.call("who jobs");
     assert_eq!(who.json()["clients"].as_array().unwrap().len(), 3);
+
     let mut received: Vec<u32> = Vec::new();
     for member in &mut members {
         received.push(member.expect_line().parse().unwrap());

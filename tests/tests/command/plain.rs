@@ -28,12 +28,14 @@ fn user_joins_sends_receives_and_quits() {
     terminal.type_line("/join ops");
     terminal.wait_for_text("ops");
     wait::until("bob to subscribe", || (eve.call("who ops").rows().len() == 2).then_some(()));
+
     terminal.type_line("hello from the terminal");
     assert_eq!(eve.line(), "[ops] bob: hello from the terminal");
     eve.call("publish ops hello bob").ok();
     terminal.wait_for_text("[ops] eve: hello bob");
     eve.call("msg bob psst").ok();
     terminal.wait_for_text("<eve> psst");
+
     terminal.type_line("/who ops");
     terminal.wait_for_text("eve");
     terminal.type_line("/msg eve hush");
@@ -43,6 +45,7 @@ fn user_joins_sends_receives_and_quits() {
     terminal.wait_for_text("no-such-client");
     terminal.type_line("/nonsense");
     terminal.wait_for_text("bad-command");
+
     terminal.type_text("\x04");
     assert_eq!(terminal.exit_code(), 0);
     wait::until("bob to disconnect", || (eve.call("who ops").rows().len() == 1).then_some(()));
@@ -97,6 +100,7 @@ fn remote_escape_sequences_never_reach_terminal() {
         eve.call_json(json!({"op": "msg", "to": "bob", "data": data})).ok();
         eve.call_json(json!({"op": "topic", "channel": "ops", "topic": data})).ok();
     }
+
     let before = terminal.bytes_written();
     terminal.type_line("/topic ops");
     terminal.type_line("/channels");
@@ -104,6 +108,7 @@ fn remote_escape_sequences_never_reach_terminal() {
     eve.call("publish ops after").ok();
     terminal.wait_for_text("eve: after");
     assert!(terminal.bytes_written() > before);
+
     let text = String::from_utf8_lossy(&terminal.raw_output()).into_owned();
     for forbidden in ["\u{1b}[2J", "\u{1b}]0;", "\u{9b}", "\u{1b}c", "\u{202e}", "\u{8}\u{8}", "\u{1b}P"] {
         assert!(!text.contains(forbidden), "{forbidden:?} reached the terminal");
@@ -153,10 +158,12 @@ fn input_history_persists_without_secrets() {
     terminal.wait_for_text("pong");
     terminal.type_text("\x04");
     assert_eq!(terminal.exit_code(), 0);
+
     let token = hub.token();
     let saved =
         walk(home.path()).iter().map(|p| std::fs::read_to_string(p).unwrap_or_default()).collect::<String>();
     assert!(saved.contains("a memorable line") && !saved.contains(&token), "{saved}");
+
     let restarted = plain_with_home(&hub, &[], home.path());
     restarted.wait_for_text("/help");
     restarted.type_text("\x1b[A");
@@ -179,6 +186,7 @@ fn disconnect_and_reconnect_are_shown() {
     terminal.wait_for_text("/help");
     let mut eve = hub.client(Encoding::Json);
     wait::until("bob to subscribe", || (eve.call("publish ops hi").json()["subscribers"] == 1).then_some(()));
+
     let (addr, _) = hub.kill();
     terminal.wait_for_text("disconnected");
     let hub = hub::builder().data_dir(data.path()).listen(addr).start();

@@ -14,6 +14,7 @@ fn pub_prints_subscriber_count_and_sequence_number() {
     assert_eq!(finished.stderr, "");
     let event = reader.event();
     assert_eq!(event.line, "[ops] bob: Build 512 failed");
+
     let json = hubbub(
         &hub,
         ["--json", "pub", "ops", "{\"n\": [1, 2]}", "-H", "a=b", "--header", "c=d=e", "--reply", "r"],
@@ -24,6 +25,7 @@ fn pub_prints_subscriber_count_and_sequence_number() {
     assert_eq!(event.get("data"), &json!({"n": [1, 2]}));
     assert_eq!(event.get("headers"), &json!({"a": "b", "c": "d=e"}));
     assert_eq!(event.get("reply"), "r");
+
     assert_eq!(hubbub(&hub, ["pub", "-q", "ops", "hush"]).ok(), "");
 }
 
@@ -65,12 +67,14 @@ fn notification_flags_set_title_priority_tags_and_links() {
         assert_eq!(reader.event().get("headers"), &headers);
         assert_eq!(text_client.line(), "[ops] ann: db1: disk full");
     }
+
     let line = hubbub(&hub, ["history", "ops", "1"]);
     assert!(line.ok().ends_with(" [ops] ann: db1: disk full\n"), "{line:?}");
     let rows = text_client.call("history ops 1");
     assert!(rows.rows()[0].ends_with(" [ops] ann: db1: disk full"), "{rows:?}");
     hubbub(&hub, ["pub", "ops", "standup", "--title", "Today", "--in", "1h"]).ok();
     assert!(hubbub(&hub, ["schedules"]).ok().ends_with("Today: standup\n"));
+
     for (invalid, hint) in
         [(["--priority", "6"], "min, low, default, high, max"), (["--click", "db1"], "https://")]
     {
@@ -104,6 +108,7 @@ fn dash_publishes_each_stdin_line_separately() {
     for line in ["one", "", "two  words", "last without an end"] {
         assert_eq!(reader.event().get("data"), line);
     }
+
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-", "--json"]);
     program.feed("{\"a\":1}\n\n2\n");
     assert_eq!(program.finish().json(), [json!({"published": 2})]);
@@ -150,9 +155,11 @@ fn invalid_line_is_reported_after_publishing_earlier_lines() {
     let failed = program.finish();
     assert!(failed.failed(2).contains("line 3") && failed.stderr.contains("2 messages"), "{failed:?}");
     assert_eq!(reader.drain_events().len(), 2);
+
     let mut program = Program::hubbub(&hub, ["pub", "ops", "-", "--json"]);
     program.feed("1\n{\n3\n");
     assert!(program.finish().failed(2).contains("line 2"));
+
     let mut program = Program::hubbub(&hub, ["pub", "a..b", "-"]);
     program.feed("1\n2\n");
     assert!(program.finish().failed(1).contains("bad-channel"));
@@ -170,6 +177,7 @@ fn template_placeholders_are_expanded() {
         let text = reader.event().get("data").as_str().unwrap().to_owned();
         assert!(text.starts_with(&format!("beat {n} ")) && text.len() == 11, "{text}");
     }
+
     // Without `--template`, the text is published verbatim. `--no-templates` is accepted for
     // compatibility.
     for extra_args in [&[][..], &["--no-templates"]] {
@@ -193,6 +201,7 @@ fn text_may_start_with_dash() {
         hubbub(&hub, [&["pub", "ops"], args].concat()).ok();
         assert_eq!(reader.event().get("data"), text);
     }
+
     assert!(hubbub(&hub, ["pub", "ops", "hi", "--quite"]).failed(2).contains("--quiet"));
     let mut bob = hub.named(Encoding::Text, "bob");
     hubbub(&hub, ["-n", "eve", "msg", "bob", "-1"]).ok();
@@ -210,6 +219,7 @@ fn msg_sends_direct_message() {
     let finished = hubbub(&hub, ["--name", "eve", "msg", "bob", "Lunch?"]);
     assert_eq!(finished.ok(), "sent to bob (1 client)\n");
     assert_eq!(bob.line(), "<eve> Lunch?");
+
     let mut program = Program::hubbub(&hub, ["-n", "eve", "msg", "bob", "--json", "-"]);
     program.feed("{\"lunch\":true}\n");
     assert!(program.finish().json()[0]["delivered_to"].is_array());

@@ -47,6 +47,7 @@ fn since_replays_history() {
     expect_numbers(&mut since_id, 3..=4);
     expect_numbers(&mut since_age, 4..=4);
     since_id.finish().ok();
+
     let invalid = hubbub_tests::hubbub(&hub, ["sub", "ops", "--since", "yesterday"]);
     assert!(invalid.failed(2).contains("an age such as 10m"), "{invalid:?}");
 }
@@ -62,12 +63,14 @@ fn resume_continues_after_client_and_server_crashes() {
     let mut command = hubbub_command();
     command.env("XDG_STATE_HOME", state.path()).args(["--server", &addr, "sub", "ops", "--resume", "mailer"]);
     assert!(Program::start(command).finish().failed(2).contains("in use by another process"));
+
     publish(&hub, 4..=6);
     expect_numbers(&mut first, 4..=6);
     let file = state.path().join("hubbub/resume/mailer.json");
     wait::until("the cursor to be saved", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text.contains(",6]")).then_some(())
     });
+
     // Dropping the program kills it.
     drop(first);
     publish(&hub, 7..=9);
@@ -77,12 +80,14 @@ fn resume_continues_after_client_and_server_crashes() {
         (database.query_row(query, [], |row| row.get::<_, i64>(0)).ok()? == 9).then_some(())
     });
     hub.kill();
+
     let hub = hub::builder().name("alpha").data_dir(data.path()).start();
     publish(&hub, 10..=10);
     let addr = hub.addr().to_string();
     let mut second = sub(&addr, state.path(), &["--resume", "mailer", "--count", "4"]);
     expect_numbers(&mut second, 7..=10);
     second.finish().ok();
+
     publish(&hub, 11..=12);
     // The cursor passes a message only after its command has exited.
     let command = "read n; test $n = 12 && kill -9 $PPID; echo did $n";

@@ -61,6 +61,7 @@ fn sigterm_unregisters_service_and_finishes_pending_requests() {
     let service = serve(&hub, &["work", "--exec", &script]);
     let request = Program::hubbub(&hub, ["request", "work", "x", "--timeout", "20s"]);
     hubbub_tests::wait::until("the command to start", || dir.path().join("started").exists().then_some(()));
+
     service.process().signal(Signal::TERM);
     let mut other = hub.client(Encoding::Json);
     hubbub_tests::wait::until("the service to be unregistered", || {
@@ -72,6 +73,7 @@ fn sigterm_unregisters_service_and_finishes_pending_requests() {
             .any(|s| s["name"] == "work" && s["providers"] == 1);
         is_unregistered.then_some(())
     });
+
     std::fs::write(dir.path().join("go"), "").unwrap();
     assert_eq!(request.finish().ok(), "done\n");
     service.finish().ok();

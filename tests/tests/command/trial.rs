@@ -21,6 +21,7 @@ fn every_subscriber_receives_all_messages_in_order() {
     json.expect_line();
     let mut sub = Program::hubbub(&hub, ["sub", "ops", "--raw", "--count", &LINES.to_string()]);
     sub.wait_for_stderr("subscribed");
+
     let text_reader = std::thread::spawn(move || {
         for n in 0..LINES {
             let line = text.expect_line();
@@ -37,6 +38,7 @@ fn every_subscriber_receives_all_messages_in_order() {
             assert_eq!(event["data"], format!("line {n}"));
         }
     });
+
     let mut publisher = Program::hubbub(&hub, ["pub", "ops", "-"]);
     let mut stdin = publisher.stdin();
     let feeder = std::thread::spawn(move || {
@@ -51,6 +53,7 @@ fn every_subscriber_receives_all_messages_in_order() {
         }
         sub.finish().ok().to_owned()
     });
+
     feeder.join().unwrap();
     assert_eq!(publisher.finish().ok(), format!("published {LINES} messages to ops\n"));
     text_reader.join().unwrap();
@@ -67,6 +70,7 @@ fn stalled_subscriber_is_disconnected_without_affecting_others() {
     healthy.call("subscribe ops").ok();
     let mut text_client = hub.named(Encoding::Text, "person");
     text_client.call("subscribe ops").ok();
+
     stopped.process().pause();
     let mut writer = hub.named(Encoding::Json, "writer");
     let padding = "x".repeat(8000);
@@ -82,6 +86,7 @@ fn stalled_subscriber_is_disconnected_without_affecting_others() {
         closed.json()["clients"].as_array().unwrap().first().cloned()
     });
     assert!(closed_client["reason"].as_str().unwrap().contains("slow-consumer"), "{closed_client}");
+
     stopped.process().resume();
     stopped.wait_for_stderr("slow-consumer");
     stopped.wait_for_stderr("reconnected");
@@ -98,11 +103,13 @@ fn sigterm_notifies_clients_and_they_reconnect() {
     sub.wait_for_stderr("subscribed");
     let mut text_client = first.client(Encoding::Text);
     text_client.call("subscribe ops").ok();
+
     let addr = first.addr();
     first.process().signal(Signal::TERM);
     text_client.expect_close("draining");
     assert_eq!(first.wait_exit().code(), Some(0));
     sub.wait_for_stderr("draining");
+
     let second = hub::builder().data_dir(data.path()).listen(addr).start();
     sub.wait_for_stderr("reconnected");
     let mut bob = second.named(Encoding::Json, "bob");

@@ -71,11 +71,13 @@ fn help_lists_every_subcommand_with_examples() {
     for name in names {
         assert!(SUBCOMMANDS.contains(&name), "{name} is missing from SUBCOMMANDS");
     }
+
     assert!(help.ok().contains("HUBBUB_SERVER") && help.ok().contains("Exit codes"));
     assert!(run(&["--version"]).ok().starts_with("hubbub "));
     for shell in ["bash", "zsh", "fish"] {
         assert!(run(&["completions", shell]).ok().contains("hubbub"));
     }
+
     assert!(run(&["man"]).ok().starts_with(".ie") || run(&["man"]).ok().contains(".TH"));
     assert!(run(&["man", "pub"]).ok().contains("pub"));
     let dir = tempfile::tempdir().unwrap();
@@ -217,13 +219,16 @@ fn operator_authenticates_with_token_from_data_directory() {
     let data = hub.data_dir().to_str().unwrap().to_owned();
     hubbub(&hub, ["welcome", "--scope=server", "maintenance", "at", "noon", "--data-dir", &data]).ok();
     assert!(hubbub(&hub, ["welcome", "--scope=server"]).ok().contains("maintenance at noon"));
+
     // Only operators can delete a channel that another client created.
     hubbub(&hub, ["create", "old"]).ok();
     assert_eq!(hubbub(&hub, ["delete", "old", "--data-dir", &data]).ok(), "deleted old\n");
     assert_eq!(hubbub(&hub, ["channels"]).ok(), "");
+
     let empty_dir = tempfile::tempdir().unwrap();
     let failed = hubbub(&hub, ["drain", "--data-dir", empty_dir.path().to_str().unwrap()]);
     assert!(failed.failed(2).contains("operator.token"));
+
     let mut drained = hub::builder().start();
     hubbub(&drained, ["drain", "--deadline", "1s", "--token", &drained.token()]).ok();
     assert_eq!(drained.wait_exit().code(), Some(0));
@@ -239,6 +244,7 @@ fn full_and_unreachable_servers_give_different_errors() {
     assert!(hubbub(&hub, ["pub", "ops", "hi"])
         .failed(1)
         .starts_with("hubbub: too-many: this server is full"));
+
     let closed_port = ClosedPort::reserve();
     let finished = run(&["--server", &closed_port.addr().to_string(), "pub", "ops", "hi", "-t", RETRY_TIMEOUT]);
     assert!(

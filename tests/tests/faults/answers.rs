@@ -78,6 +78,7 @@ impl ReplyChecker {
             violations.push(ONE_ANSWER, at, format!("client {conn} received an unsolicited or duplicate reply: {object}"));
             return;
         };
+
         let server = history.conns[&conn].server;
         let op = pending.command["op"].as_str().unwrap_or_default();
         match op {
@@ -87,6 +88,7 @@ impl ReplyChecker {
             "request" => self.check_request(history, at, server, &pending, object, violations),
             _ => {}
         }
+
         let time_limit: Option<(Promise, Duration)> = match op {
             "subscribe" => Some((SUBSCRIBE_TIME, Duration::from_millis(250))),
             "request" => {
@@ -124,6 +126,7 @@ impl ReplyChecker {
             }
             return;
         }
+
         let is_available = |(conn, provider): (&usize, &Provider)| {
             let provider_server = history.conns[conn].server;
             // A new service takes a moment to propagate to the other servers.
@@ -146,6 +149,7 @@ impl ReplyChecker {
             }
             *owner != conn
         });
+
         if by_client || history.terminated_by(Fault::Kill, client).is_some() {
             return;
         }
@@ -157,6 +161,7 @@ impl ReplyChecker {
             );
             return;
         }
+
         // Use the start of the drain, since the client may have noticed the close much later.
         let drain_started = history.terminated_by(Fault::Drain, client).unwrap_or(at);
         for (id, sent_at, command) in outstanding {
@@ -205,6 +210,7 @@ fn check_closing(history: &History, client: &Conn, at: Time, closing: &Value, vi
     if closing.get("text").is_some() {
         return; // the text encoding has no `retry_ms` or `try`
     }
+
     let suggested: Vec<&str> =
         closing["try"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     let retry = closing["retry_ms"].as_u64().unwrap_or(u64::MAX);
@@ -212,6 +218,7 @@ fn check_closing(history: &History, client: &Conn, at: Time, closing: &Value, vi
     if !is_in_range {
         report(CLOSING_RETRY, "retry_ms is out of range");
     }
+
     let peers = history.servers.iter().filter(|(peer, _)| **peer != server);
     let peers: Vec<(usize, &str)> = peers.map(|(peer, info)| (*peer, info.addr.as_str())).collect();
     for addr in &suggested {

@@ -236,6 +236,7 @@ impl Clients {
             self.record(last, &Entry::Fault { fault: Fault::CpuStarvation, server: usize::MAX, peers: Vec::new() });
             self.record(now, &Entry::Healed { server: usize::MAX });
         }
+
         let reading: Vec<usize> = (0..self.clients.len())
             .filter(|index| self.clients[*index].connection.as_ref().is_some_and(|connection| connection.paused_until <= now || !self.is_active))
             .collect();
@@ -249,6 +250,7 @@ impl Clients {
         let ready: Vec<bool> = fds.iter().map(|fd| !fd.revents().is_empty()).collect();
         drop(fds);
         self.is_quiet = !ready.contains(&true);
+
         self.record_faults(entries);
         for index in reading.into_iter().zip(ready).filter(|(_, ready)| *ready).map(|(index, _)| index) {
             self.read(index, entries);
@@ -278,6 +280,7 @@ impl Clients {
             }
             Err(e) => !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted),
         };
+
         let (conn, mut input) = (connection.conn, std::mem::take(&mut connection.input));
         // Faults are reported before they are injected, so they precede the data just read.
         self.record_faults(entries);
@@ -293,6 +296,7 @@ impl Clients {
                 self.send(index, response);
             }
         }
+
         if is_closed {
             return self.on_disconnect(index, false);
         }
@@ -358,6 +362,7 @@ impl Clients {
         };
         stream.set_nonblocking(true).expect("failed to make the socket non-blocking");
         stream.set_nodelay(true).expect("failed to set TCP_NODELAY");
+
         self.last_conn += 1;
         let conn = self.last_conn;
         let (input, output) = (Vec::new(), VecDeque::new());
@@ -365,6 +370,7 @@ impl Clients {
             Some(Connection { conn, stream, input, output, paused_until: Time::ZERO, steps: 0, connected_at: now });
         self.record(now, &Entry::Opened { conn, server });
         self.send(index, json!({"op": "hello", "name": client_name(conn)}));
+
         let subscribe = |channel: &str| json!({"op": "subscribe", "channel": channel});
         let member = |channel: &str| json!({"op": "subscribe", "channel": channel, "group": "workers"});
         let commands = match role {
@@ -394,6 +400,7 @@ impl Clients {
             }
             return;
         };
+
         connection.steps += 1;
         let (steps, is_new) = (connection.steps, now < connection.connected_at + Duration::from_secs(1));
         let delay_ms = match role {

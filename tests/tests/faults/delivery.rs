@@ -131,6 +131,7 @@ impl DeliveryChecker {
                 }
             }
         }
+
         let Some(id) = object["re"].as_u64() else { return };
         let Some(message) = self.messages.get_mut(&id) else { return };
         let ok = &object["ok"];
@@ -166,6 +167,7 @@ impl DeliveryChecker {
             }
             return;
         }
+
         let data = text("data");
         let Ok(id) = data.split(' ').next().unwrap_or_default().parse::<u64>() else { return };
         if !inbox.received.insert(id) {
@@ -231,6 +233,7 @@ impl DeliveryChecker {
         self.checked += self.messages.len() as u64;
         self.detected_losses += detected_losses;
         self.check_seq_gaps(history, violations);
+
         self.messages.clear();
         self.inboxes.retain(|conn, _| history.conns.get(conn).is_some_and(|conn| conn.closed.is_none()));
         for inbox in self.inboxes.values_mut() {
@@ -401,6 +404,7 @@ fn check_groups(history: &History, audience: &[Subscriber], id: u64, message: &M
             _ => {}
         }
     }
+
     for (group, (receivers, is_stable, is_detectable)) in &groups {
         let label = format!("message {id} ({} {} {})", ack.origin, message.channel, ack.seq);
         if receivers.len() > 1 {
@@ -415,6 +419,7 @@ fn check_groups(history: &History, audience: &[Subscriber], id: u64, message: &M
             );
         }
     }
+
     // A client on another server may be counted once per overlapping subscription.
     let groups_reached = groups.values().filter(|(receivers, ..)| !receivers.is_empty()).count() as u64;
     let expected = clients + groups_reached..=copies + groups_reached;

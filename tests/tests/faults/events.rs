@@ -80,10 +80,12 @@ impl EventChecker {
                     _ => {}
                 }
             }
+
             let is_running = |origin: &str| history.servers.values().any(|info| info.origin == origin);
             for (origin, up) in watcher.servers.iter().filter(|(origin, up)| **up != is_running(origin)) {
                 report(format!("considers {origin} {}", if *up { "up" } else { "down" }));
             }
+
             watcher.clients.retain(|_, connected| *connected);
             watcher.servers.retain(|_, up| *up);
         }

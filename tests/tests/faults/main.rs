@@ -76,12 +76,14 @@ fn guarantees_hold_under_faults() {
             let now = clients.now();
             clients.record(now, &faults::started_entry(&cluster, server));
         }
+
         clients.reset_joiners();
         clients.is_active = true;
         let steps = faults::choose(&mut rng, FAULTS_PER_ROUND, count, network.is_some());
         let _ = writeln!(summary, "round {round} at {:.3?}: {steps:?}", clients.now());
         clients.run_during(|log| faults::inject(&steps, &mut cluster, network.as_deref(), log));
         finish_round(&mut clients, &cluster);
+
         let delivery = &clients.checker.delivery;
         let counts = format!("{} messages, {} detected losses", delivery.checked, delivery.detected_losses);
         println!("round {round} ended at {:.1?}: {counts}", clients.now());
@@ -105,6 +107,7 @@ fn guarantees_hold_under_faults() {
 fn finish_round(clients: &mut Clients, cluster: &Cluster) {
     clients.is_active = false;
     clients.run_until(RECOVERY_TIMEOUT, Clients::are_idle);
+
     let names = clients.connected().into_iter().map(|(name, index)| format!("{name}@{}", NAMES[index]));
     let servers = NAMES[..cluster.hubs().len()].iter().map(|name| (*name).to_owned());
     let members = names.chain(servers).collect();
@@ -120,6 +123,7 @@ fn finish_round(clients: &mut Clients, cluster: &Cluster) {
     if converged.is_none() {
         clients.checker.violations.push(AGREE, now, differences.join("\n        "));
     }
+
     clients.record(now, &Entry::Converged);
     clients.publish_final_messages();
     clients.run_until(RECOVERY_TIMEOUT, |clients| clients.checker.delivery.is_complete(&clients.checker.history));

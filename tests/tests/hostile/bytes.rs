@@ -190,10 +190,12 @@ fn connection_without_first_command_times_out() {
         }
         let elapsed = started.elapsed();
         assert!(elapsed > Duration::from_millis(900), "disconnected after {elapsed:?}");
+
         for mut socket in silent {
             let lines = socket.read_lines_to_end();
             assert!(lines.last().is_some_and(|l| l.starts_with("* closing: timeout: ")), "{lines:?}");
         }
+
         let mut quiet = hub.client(Encoding::Json);
         quiet.call("subscribe ops").ok();
         let mut late = hub.client(Encoding::Frame);

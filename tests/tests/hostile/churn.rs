@@ -41,19 +41,23 @@ fn resources_return_to_baseline_after_churn() {
         baseline.get_or_insert(descriptors);
         [stats("subscriptions"), stats("patterns"), stats("requests_open")]
     };
+
     // Warm up first: a newly started server may still be opening long-lived descriptors.
     round(&hub, 1_800);
     let initial = settled("the warm-up clients to disconnect");
+
     for n in 0..600 {
         round(&hub, n);
     }
     let first = settled("the first rounds to finish");
     let rss_first = hub.process().rss();
     let threads = hub.process().threads();
+
     for n in 600..1800 {
         round(&hub, n);
     }
     let second = settled("the later rounds to finish");
+
     assert_eq!(first, initial);
     assert_eq!(second, initial);
     // The blocking pool starts threads on demand and stops idle ones.

@@ -53,6 +53,7 @@ fn client_limit_rejects_only_new_connections() {
     for client in &mut clients {
         client.call("ping").ok();
     }
+
     for _ in 0..50 {
         let mut rejected = hub.socket();
         let output = rejected.read_lines_to_end().join("\n");
@@ -61,6 +62,7 @@ fn client_limit_rejects_only_new_connections() {
     for client in &mut clients {
         client.call("ping").ok();
     }
+
     let mut last = clients.pop().unwrap();
     last.call("close").ok();
     assert_eq!(last.next_event(), None);
@@ -69,6 +71,7 @@ fn client_limit_rejects_only_new_connections() {
         socket.send("ping\n");
         (socket.expect_line() == "ok pong").then_some(socket)
     });
+
     next.send("stats\n");
     let stat_line =
         std::iter::repeat_with(|| next.expect_line()).find(|l| l.contains("clients_refused")).unwrap();

@@ -71,6 +71,7 @@ fn full_log_device_does_not_stop_server() {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
+
     let info: serde_json::Value =
         wait::until("the ready file", || serde_json::from_str(&std::fs::read_to_string(&ready).ok()?).ok());
     let addr = info["client_addr"].as_str().unwrap().parse().unwrap();
@@ -78,6 +79,7 @@ fn full_log_device_does_not_stop_server() {
         let mut client = hubbub_tests::Client::connect(addr, Encoding::Json);
         client.call("publish ops hi").ok();
     }
+
     hubbub_tests::process::Process(child.id()).signal(rustix::process::Signal::TERM);
     let status = wait::until("the server to exit", || child.try_wait().unwrap());
     assert_eq!(status.code(), Some(0));

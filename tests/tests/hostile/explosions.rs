@@ -19,6 +19,7 @@ fn many_wildcard_subscriptions_do_not_slow_publishing() {
             assert_eq!(client.call("subscribe one.more").code(), "too-many");
             clients.push(client);
         }
+
         let mut writer = hub.client(Encoding::Json);
         let before = hub.process().cpu_time();
         for n in 0..200 {
@@ -27,6 +28,7 @@ fn many_wildcard_subscriptions_do_not_slow_publishing() {
         let per_publish = (hub.process().cpu_time() - before) / 200;
         assert!(per_publish < Duration::from_millis(50), "a publish took {per_publish:?} of CPU time");
         assert_eq!(clients[7].drain_events().len(), 200);
+
         for mut client in clients {
             client.call("close").ok();
         }
@@ -77,6 +79,7 @@ fn channel_flood_evicts_only_idle_channels() {
         assert!(owner.call("topic kept.by.name").ok().contains("with a topic"));
         owner.call("publish kept.by.reader hi").ok();
         assert_eq!(owner.event().get("seq"), 1);
+
         // Explicitly created channels cannot be evicted, so creating more fails at the limit.
         let rejected = (0..2_000)
             .map(|n| flood.call(&format!("create held.{n}")))

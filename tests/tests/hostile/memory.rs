@@ -130,6 +130,7 @@ fn combined_load_respects_memory_limit_and_is_released() {
         ("requests", requests),
         ("channels", channels),
     ];
+
     let before = hub.stat("memory_bytes");
     let canary = Canary::start(&hub);
     let (mut attackers, mut rejections) = (Vec::new(), 0);
@@ -143,14 +144,17 @@ fn combined_load_respects_memory_limit_and_is_released() {
             println!("{name}: {rejected} rejected, {used} MiB used, peak RSS {peak} MiB");
         }
     }
+
     let peak = hub.process().peak_rss();
     assert!(peak < LIMIT, "peak RSS was {} MiB", peak >> 20);
     assert!(rejections > 0);
+
     // A client with modest needs is still served.
     let mut other = hub.client(Encoding::Json);
     other.call("subscribe a.b c.> d").ok();
     other.call("create kept by somebody").ok();
     println!("{:?}", canary.assert_healthy());
+
     drop(attackers);
     wait::until("the memory to be released", || (hub.stat("memory_bytes") < before + MEMORY_SLACK).then_some(()));
     assert_eq!(patterns(&hub, 9).1, 0, "rejected although memory was released");

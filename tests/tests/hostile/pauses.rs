@@ -10,6 +10,7 @@ fn suspended_server_resumes_without_loss() {
     reader.call("subscribe ops").ok();
     let mut writer = hub.client(Encoding::Json);
     writer.call("publish ops before").ok();
+
     hub.process().pause();
     for n in 0..500 {
         writer.send(&format!("publish ops {n}"));
@@ -17,6 +18,7 @@ fn suspended_server_resumes_without_loss() {
     let mut new_client = hub.socket();
     new_client.send("ping\n");
     assert_eq!(new_client.line_within(Duration::from_millis(1500)), None, "the server is suspended");
+
     hub.process().resume();
     for _ in 0..500 {
         writer.reply("publish").ok();

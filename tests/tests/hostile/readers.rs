@@ -35,10 +35,12 @@ fn stalled_reader_is_disconnected_at_queue_limit() {
             }
         }
         assert!(sent * 4000 > 1 << 20, "disconnected after {sent} messages, below the queue limit");
+
         let closed = healthy.call("clients closed");
         let rows = closed.json()["clients"].as_array().unwrap().clone();
         let is_slow_consumer = |row: &Value| row["reason"].as_str().is_some_and(|r| r.contains("slow-consumer"));
         assert_eq!(rows.iter().filter(|row| is_slow_consumer(row)).count(), 1, "{rows:?}");
+
         // When it resumes reading, the client receives a gapless sequence followed by the close
         // reason.
         let lines = slow.read_lines_to_end();

@@ -13,20 +13,24 @@ fn publish_reaches_every_kind_of_subscriber() {
     json_client.call("subscribe ops").ok();
     let mut lines = hub.stream("/ops/json", &[]);
     lines.expect_line();
+
     let reply =
         hub.http("PUT /ops", &["Title: db1", "Priority: high", "Tags: warning, disk"], "disk full").ok();
     assert_eq!((&reply["event"], &reply["topic"]), (&json!("message"), &json!("ops")));
     assert_eq!((&reply["title"], &reply["priority"]), (&json!("db1"), &json!(4)));
     assert_eq!((&reply["tags"], &reply["message"]), (&json!(["warning", "disk"]), &json!("disk full")));
     assert!(text_client.line().ends_with(": db1: disk full"));
+
     // Without accounts, a user name needs no password (`curl -u backup:`).
     hub.http("PUT /ops", &["Authorization: Basic YmFja3VwOg=="], "done").ok();
     assert_eq!(text_client.line(), "[ops] backup: done");
+
     let mut keep_alive = hub.socket();
     request_on(&mut keep_alive, "PUT /ops", &["Authorization: Basic YmFja3VwOg=="], "1").ok();
     request_on(&mut keep_alive, "PUT /ops", &[], "2").ok();
     assert_eq!(text_client.line(), "[ops] backup: 1");
     assert!(text_client.line().starts_with("[ops] anon-"), "the next request must be anonymous");
+
     let event = json_client.event();
     assert_eq!(event.get("headers"), &json!({"title": "db1", "priority": "4", "tags": "warning, disk"}));
     let line: serde_json::Value = serde_json::from_str(&lines.expect_line()).expect("JSON");
@@ -99,6 +103,7 @@ fn connection_serves_consecutive_requests() {
     for n in 0..3 {
         assert_eq!(request_on(&mut socket, "PUT /ops", &[], format!("{n}")).ok()["message"], format!("{n}"));
     }
+
     // Pipelined chunked requests, then one with `Expect: 100-continue`.
     let chunked = "POST /ops HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n1\r\nd\r\n0\r\n\r\n";
     socket.send(chunked.repeat(3));
@@ -119,6 +124,7 @@ fn messages_can_be_scheduled_deleted_and_cleared() {
     let mut lines = hub.stream("/ops/json", &[]);
     lines.expect_line();
     let mut next = || serde_json::from_str::<serde_json::Value>(&lines.expect_line()).expect("JSON");
+
     let now = hub.http("PUT /other", &[], "").ok()["time"].as_u64().expect("a time");
     let later = hub.http("PUT /ops", &["In: 2h", "Title: soon"], "hi").ok();
     assert!(later["time"].as_u64().expect("a time") >= now + 7200 && later["title"] == "soon", "{later}");
@@ -126,10 +132,12 @@ fn messages_can_be_scheduled_deleted_and_cleared() {
     assert_eq!(hub.http("PUT /ops", &[&at], "hi").ok()["time"], now + 3600);
     hub.http("PUT /ops", &["Delay: tomorrow, 10am"], "standup").ok();
     assert_eq!(hub.client(Encoding::Text).call("schedules").rows().len(), 3);
+
     let id = later["id"].as_str().expect("an id");
     let deleted = hub.http(&format!("DELETE /ops/{id}"), &[], "").ok();
     assert_eq!((&deleted["event"], &deleted["sequence_id"]), (&json!("message_delete"), &json!(id)));
     assert_eq!(hub.client(Encoding::Text).call("schedules").rows().len(), 2);
+
     hub.http("PUT /ops/door", &[], "open").ok();
     hub.http("DELETE /ops/door", &[], "").ok();
     hub.http("PUT /ops/door/clear", &[], "").ok();
@@ -167,6 +175,7 @@ fn matrix_pushes_and_webhook_templates_are_supported() {
     assert_eq!(message["message"], body);
     let other = "https://elsewhere.example/upAbc";
     assert_eq!(hub.http(&format!("POST {push}"), &[], notify(other)).ok(), json!({"rejected": [other]}));
+
     let alert = r#"{"status": "firing", "title": "CPU", "message": "90 %"}"#;
     let published = hub.http("POST /ops?template=grafana", &[], alert).ok();
     assert_eq!((&published["title"], &published["message"]), (&json!("🚨 CPU"), &json!("90 %")));

@@ -24,6 +24,7 @@ fn json_sse_and_raw_streams_have_expected_format() {
     assert_eq!(events.expect_line(), "event: open");
     assert!(events.expect_line().starts_with("data: {"));
     assert_eq!((events.expect_line(), raw.expect_line()), (String::new(), String::new()));
+
     hub.client(Encoding::Text).call("publish b two  words").ok();
     let message = next_event(&mut lines);
     assert_eq!((&message["topic"], &message["message"]), (&json!("b"), &json!("two  words")));
@@ -47,6 +48,7 @@ fn stream_resumes_after_last_received_message() {
                 .to_owned(),
         );
     }
+
     // An id is a valid cursor for all topics, not only the one it was published to.
     let after = |since: &str| remaining_messages(&mut hub.stream(&format!("/a,b/json?poll=1&since={since}"), &[]));
     assert_eq!(after(&ids[2]), ["3", "4", "5"]);
@@ -54,6 +56,7 @@ fn stream_resumes_after_last_received_message() {
     assert_eq!((after("10m").len(), after("latest")), (6, vec!["4".to_owned(), "5".to_owned()]));
     assert_eq!(after("zzzzzzzzzzzz").len(), 6, "an id from another server");
     assert_eq!((after("none").len(), after("4000000000").len()), (0, 0));
+
     let last = format!("Last-Event-ID: {}", ids[4]);
     let mut events = hub.stream("/a,b/sse", &[&last]);
     let mut next_id = || {

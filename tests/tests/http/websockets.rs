@@ -73,11 +73,13 @@ fn native_commands_work_over_websocket() {
     assert_eq!(request(json!({"op": "publish", "channel": "dev", "data": "x", "id": 5}))["ok"]["seq"], 1);
     socket.send(frame(1, "ping"));
     assert_eq!(read_json(&mut socket)["error"]["code"], "bad-json");
+
     // A fragmented message with newlines between its JSON tokens.
     let mut first = frame(1, "{\n\"op\":\"ping\",");
     first[0] = 1;
     socket.send([first, frame(0, "\n\"id\":4}")].concat());
     assert_eq!(read_json(&mut socket)["re"], 4);
+
     hub.client(Encoding::Text).call("publish ops hi").ok();
     let event = read_json(&mut socket);
     assert_eq!((&event["data"], event["id"].is_string()), (&json!("hi"), true));

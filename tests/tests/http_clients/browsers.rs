@@ -30,6 +30,7 @@ fn run_attack_page<const N: usize>(args: [&str; N]) -> Option<(Vec<String>, Vec<
     hub.http("PUT /ops", &[], "secret").ok();
     let mut bob = hub.client(Encoding::Json);
     bob.call("subscribe >").ok();
+
     let read = collect_lines(Program::start(chromium));
     bob.call("publish ops end").ok();
     let texts = std::iter::from_fn(|| {
@@ -45,6 +46,7 @@ fn cross_origin_page_can_neither_read_nor_write() {
         (read, written),
         (["stranger", "neighbour", "rebinder"].map(str::to_owned).into(), Vec::new())
     );
+
     // As a control, the same attacks succeed once the origin is allowed. Requests for images,
     // scripts and frames carry no `Origin` header, so they are still rejected.
     let (read, mut written) = run_attack_page(["--allow-origin", "*,http://evil.example"]).unwrap();
@@ -97,6 +99,7 @@ fn web_client_unit_tests_pass() {
     let Some(()) = prerequisite::require("ES module detection", "install Node 20.19 or later", probe) else {
         return;
     };
+
     let tests = std::fs::read_dir(script("../web")).unwrap().map(|file| file.unwrap().path());
     node.arg("--test").args(tests.filter(|path| path.extension().is_some_and(|extension| extension == "js")));
     Program::start(node).finish().ok();

@@ -19,6 +19,7 @@ fn posted_message_appears_in_stream() {
     let mut stream = Program::start(stream);
     let mut next = || serde_json::from_str::<Value>(&stream.expect_line()).unwrap();
     assert_eq!(next()["event"], "open");
+
     let sent = curl(&["-d", "Tür offen", "-H", "Title: Küche", "-H", "p: high", &url(&hub, "/ops")]).unwrap();
     assert_eq!(sent.json(), [next()]);
     assert_eq!(
@@ -33,6 +34,7 @@ fn attachment_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let [upload, download] = ["up.bin", "down.bin"].map(|name| dir.path().join(name).to_str().unwrap().to_owned());
     std::fs::write(&upload, vec![0xff; 3 << 20]).unwrap();
+
     // For large uploads, curl sends `Expect: 100-continue` and stalls for a second without a
     // response.
     let Some(sent) = curl(&["--verbose", "-T", &upload, "-H", "Filename: photo.bin", &url(&hub, "/ops")]) else {
@@ -41,6 +43,7 @@ fn attachment_round_trips() {
     assert!(sent.stderr.contains("< HTTP/1.1 100 Continue"), "{}", sent.stderr);
     let file = &sent.json()[0]["attachment"];
     assert_eq!((&file["name"], &file["size"]), (&json!("photo.bin"), &json!(3 << 20)));
+
     curl(&["-o", &download, file["url"].as_str().unwrap()]).unwrap().ok();
     assert!(std::fs::read(&download).unwrap() == std::fs::read(&upload).unwrap(), "the file has changed");
 }

@@ -10,6 +10,7 @@ fn ntfy_package_publishes_text_and_files() {
     let photo = dir.path().join("door.png");
     std::fs::write(&photo, b"\x89PNG\r\n\x1a\n").unwrap();
     let photo = photo.to_str().unwrap();
+
     let hub = Hub::start();
     let Some(sent) = node("publish.js", &[&url(&hub, ""), photo]) else { return };
     let [text, file] = &sent.finish().json()[..] else { panic!("expected two replies") };
@@ -18,6 +19,7 @@ fn ntfy_package_publishes_text_and_files() {
     assert_eq!((&text["actions"][0]["clear"], &text["actions"][1]["method"]), (&json!(true), &json!("PUT")));
     assert_eq!(text["actions"][1]["headers"], json!({"X-Why": "cold"}));
     assert_eq!(file["attachment"]["type"], "image/png");
+
     let (hub, _) = hub_with_accounts();
     node("publish.js", &[&url(&hub, ""), photo, "ann", "correct-horse"]).unwrap().finish().ok();
     let rejected = node("publish.js", &[&url(&hub, ""), photo]).unwrap().finish();
@@ -32,6 +34,7 @@ fn event_source_misses_nothing_across_restart() {
     assert_eq!(source.expect_line(), "open");
     first.http("PUT /ops", &[], "before").ok();
     assert_eq!(source.expect_line(), "before");
+
     first.terminate();
     first.wait_exit();
     // The client reconnects after a few seconds and resumes from its `Last-Event-ID`.

@@ -172,9 +172,11 @@ fn offline_app_catches_up_after_server_restart() {
     first.http("PUT /alarms", &["Title: Leak"], "missed").ok();
     let mut stream = first.stream("/ops,alarms/json", &[]);
     assert_eq!(next_event(&mut stream)["event"], "open");
+
     first.terminate();
     first.wait_exit();
     assert_eq!(stream.read_lines_to_end(), Vec::<String>::new());
+
     let second = hub::builder().data_dir(dir.path()).start();
     let missed = poll(&second, &format!("/ops,alarms/json?poll=1&since={}", id(&seen)));
     assert_eq!((texts(&missed), &missed[0]["title"]), (vec!["missed"], &json!("Leak")));

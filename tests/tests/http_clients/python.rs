@@ -27,6 +27,7 @@ fn apprise_sends_notification_and_attachment() {
             break event;
         }
     };
+
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("df.txt");
     std::fs::write(&log, "/dev/sda1 100%\n").unwrap();
@@ -42,6 +43,7 @@ fn apprise_sends_notification_and_attachment() {
             if file.is_empty() { json!(null) } else { json!("df.txt") }
         );
     }
+
     // Apprise's longest message must not be turned into an attachment.
     apprise(&target, &["--body", &"x".repeat(7_800)]).unwrap().ok();
     assert_eq!(next_message()["message"], "x".repeat(7_800));
@@ -69,9 +71,11 @@ event=message_clear; topic=alarms; sequence_id=cellar
 event=message_delete; topic=alarms; sequence_id=cellar
 messages 4
 ";
+
     let hub = Hub::start();
     let Some(home) = python("home_assistant.py", &[&url(&hub, "")]) else { return };
     assert_eq!(home.finish().ok(), format!("account * anonymous\n{open}{rest}"));
+
     let (hub, _) = hub_with_accounts();
     let home = python("home_assistant.py", &[&url(&hub, ""), "ann", "correct-horse"]).unwrap();
     assert_eq!(home.finish().ok(), format!("account ann user\nwith a token ann\n{open}{rest}"));
@@ -93,12 +97,14 @@ fn websocket_serves_native_protocol_and_ntfy_stream() {
     let mut ntfy = python("websocket.py", &[&ws_url("/ops/ws")]).unwrap();
     let next = |program: &mut Program| serde_json::from_str::<Value>(&program.expect_line()).unwrap();
     assert_eq!(next(&mut ntfy)["event"], "open");
+
     native.feed("{\"op\":\"subscribe\",\"channel\":\"ops\",\"id\":1}\n{\"op\":\"publish\",\"channel\":\"ops\",\"data\":\"hi\",\"id\":2}\n");
     assert_eq!(next(&mut native)["re"], 1);
     let mut frames = [next(&mut native), next(&mut native)];
     frames.sort_by_key(|frame| frame["re"].is_null());
     assert_eq!((&frames[0]["re"], &frames[1]["data"]), (&json!(2), &json!("hi")));
     assert_eq!(next(&mut ntfy)["message"], "hi");
+
     hub.operator().send("shutdown");
     // ntfy's apps do not reconnect after a clean close, so the connection must be dropped instead.
     assert_eq!(ntfy.expect_line(), "lost");

@@ -27,11 +27,13 @@ fn legacy_clients_have_anonymous_permissions() {
         socket.send("get_cid\n");
         socket.line()
     };
+
     admin.call("deny everyone >").ok();
     assert_eq!((blob().trim(), points()), (r#"{"error": "internal error"}"#, 0));
     assert!(persistent().contains("\"code\":403"));
     assert_eq!(fleet(), None);
     assert_eq!(admin.drain_events(), []);
+
     admin.call("allow everyone > read-write").ok();
     assert_eq!((blob().trim(), points()), ("[3, 5, 5]", 81));
     assert!(persistent().contains("uuid-res"));

@@ -241,6 +241,7 @@ fn drain_closes_listener_and_finishes_pending_requests() {
     let mut blob = hub.legacy("blob");
     blob.send(b"\x0e\0");
     let addr = hub.legacy_addr("blob");
+
     // An accepted request still completes, even when it is queued behind another client's work.
     let mut other = hub.socket();
     other.send("request fibonacci 1000000\n".repeat(20));
@@ -249,6 +250,7 @@ fn drain_closes_listener_and_finishes_pending_requests() {
     wait::until("the request to be accepted", || {
         service_row(&hub, "fibonacci").contains("requests=21").then_some(())
     });
+
     hub.terminate();
     assert_eq!(String::from_utf8_lossy(&blob.read_to_end()), "\x1f\0\0\0{\"error\": \"server is stopping\"}");
     let response = pending.read_to_end();

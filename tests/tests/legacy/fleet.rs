@@ -143,6 +143,7 @@ fn sixth_client_is_queued_until_slot_is_free() {
         assert_eq!(watcher.wait_for("waiting")["place"], position);
         waiting.push(client);
     }
+
     // Queued clients are exempt from the idle timeout.
     let deadline = Instant::now() + Duration::from_millis(5500);
     while Instant::now() < deadline {
@@ -151,11 +152,13 @@ fn sixth_client_is_queued_until_slot_is_free() {
         }
         assert_eq!(waiting[0].line_within(Duration::from_millis(300)), None);
     }
+
     drop(waiting.remove(1));
     watcher.wait_for("left_line");
     active[2].send("done\n");
     assert_eq!(active[2].read_to_end(), b"");
     assert_eq!(waiting[0].expect_line(), "set_cid:105");
+
     // The idle timeout starts when the client is assigned its id, which happens after this point.
     let started = Instant::now();
     active.remove(0).reset();
@@ -164,6 +167,7 @@ fn sixth_client_is_queued_until_slot_is_free() {
     assert_eq!(waiting[1].read_to_end(), b"");
     assert!(started.elapsed() >= Duration::from_millis(4500), "{:?}", started.elapsed());
     assert_eq!(waiting[0].read_to_end(), b"");
+
     let report = watcher.report();
     assert_eq!(report.clients.iter().map(|c| c.id).collect::<Vec<_>>(), (100..107).collect::<Vec<_>>());
     assert_eq!((report.passed, report.aborted), (1, 6));
@@ -397,6 +401,7 @@ fn concurrent_clients_are_served_and_reported_in_order() {
     assert_eq!(ids, (101..101 + CLIENTS as u64).collect::<Vec<_>>());
     first.send("done\n");
     assert_eq!(first.read_to_end(), b"");
+
     let (mut active, mut ended) = (0, 0);
     let report: Report = loop {
         let (_, _, data) = watcher.next_message();

@@ -94,12 +94,14 @@ fn client_writes_files_and_passes() {
         files.filter_map(|file| Some(file.metadata().ok()?.len())).max().filter(|bytes| *bytes > 1 << 20)
     });
     assert!(largest <= 10_000_000);
+
     let finished = program.finish();
     let summary = finished.ok().strip_prefix("client 100 done: ").and_then(|summary| summary.split_once(" s,"));
     let ran: f64 = summary.unwrap_or_else(|| panic!("{finished:?}")).0.parse().unwrap();
     for expected in ["id 100 from", "file 1 is full", "heartbeat", "cpu", "done"] {
         assert!(finished.stderr.contains(expected), "missing {expected:?}: {finished:?}");
     }
+
     let report = watcher.report();
     let row = &report.clients[0];
     assert!(row.status == Status::Pass && row.heartbeats >= 1 && row.files >= 2, "{row:?}");

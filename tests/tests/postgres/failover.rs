@@ -43,6 +43,7 @@ fn fail_over(after_messages: u64, replica_lags: bool) {
     let readers = [0, 1, 2].map(|n| library_client(&cluster.addrs(n), &format!("reader{n}")));
     let subscriptions = readers.each_ref().map(|reader| reader.subscribe("logs.shop"));
     let mut eve = subscriber(cluster.hub(1), "chat");
+
     let acknowledged = thread::scope(|scope| {
         let guard = LoadGuard(load);
         let publisher = |n| {
@@ -84,6 +85,7 @@ fn publish_is_not_acknowledged_until_replicated() {
     let hub = with_postgres(&url, hub::builder()).start();
     let mut bob = hub.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
+
     let receiver = Process(replica.sql("postgres", "SELECT pid FROM pg_stat_wal_receiver").parse().unwrap());
     receiver.pause();
     // On the second attempt, the primary already has the message.
@@ -119,9 +121,11 @@ fn subscribers_continue_after_lossy_async_failover() {
     publish_with_retry(&mut bob, "safe");
     let flushed_lsn = primary.sql("postgres", "SELECT pg_current_wal_flush_lsn()");
     replica.wait_for("postgres", &format!("SELECT 1 WHERE pg_last_wal_receive_lsn() >= '{flushed_lsn}'"));
+
     replica.set("primary_conninfo = ''");
     wait_for_durability(&hub, "one-machine");
     publish_with_retry(&mut bob, "lost");
+
     primary.kill();
     replica.promote();
     assert_eq!(publish_with_retry(&mut bob, "new"), 3, "sequence numbers must not be reused");

@@ -53,6 +53,7 @@ fn migration_round_trip_preserves_all_data() {
     }
     let login = format!("login {}", admin.call("token create ann").json()["token"].as_str().unwrap());
     drop(admin);
+
     // Publish more than one page of messages.
     let mut publisher = Program::hubbub(&hub, ["pub", "logs.shop", "-", "--header", "a=b"]);
     publisher.feed((1..=5_100).map(|n| format!("message {n}\n")).collect::<String>());
@@ -60,6 +61,7 @@ fn migration_round_trip_preserves_all_data() {
     let before = contents(&hub);
     assert!(migrate("--to").failed(2).contains("stop it first"));
     stop(hub);
+
     let marker = std::fs::read(dir.path().join("store")).unwrap();
     let migration = migrate("--to");
     assert!(
@@ -81,6 +83,7 @@ fn migration_round_trip_preserves_all_data() {
     assert!(contents(&hub) == before, "the migration to PostgreSQL changed the data");
     assert!(hubbubd(["check", "--database", "--data-dir", path]).failed(2).contains("pg_amcheck"));
     assert!(hubbubd(["backup", "copy.db", "--data-dir", path]).failed(2).contains("pg_dump"));
+
     let beta = with_postgres(&url, hub::builder().name("beta")).start();
     assert_eq!(publish_with_retry(&mut hub.client(Encoding::Json), "of alpha"), 5_101);
     assert_eq!(publish_with_retry(&mut beta.client(Encoding::Json), "of beta"), 5_102);
@@ -90,6 +93,7 @@ fn migration_round_trip_preserves_all_data() {
     let before = contents(&hub);
     stop(beta);
     stop(hub);
+
     server.wait_for(&url, ALL_DISCONNECTED);
     assert!(migrate("--from").ok().contains("renamed the previous file to"));
 

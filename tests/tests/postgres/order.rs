@@ -27,11 +27,13 @@ pub fn assert_same_history(
         acknowledged.iter().map(|(seq, _)| *seq).eq(1..=count as u64),
         "missing or duplicate sequence number"
     );
+
     for (n, subscription) in subscriptions.iter().enumerate() {
         let mismatch =
             next_messages(subscription, count).into_iter().zip(&acknowledged).find(|(received, sent)| received != *sent);
         assert_eq!(mismatch, None, "reader {n}");
     }
+
     let stored = server
         .sql(database, "SELECT seq, message FROM hubbub.history WHERE channel = 'logs.shop' ORDER BY place");
     let lines = acknowledged.iter().map(|(seq, text)| format!("{seq}|{text}"));
@@ -60,6 +62,7 @@ fn history_stays_consistent_while_each_server_is_killed() {
     let readers: Vec<_> = (0..3).map(|n| library_client(&cluster.addrs(n), &format!("reader{n}"))).collect();
     let subscriptions: Vec<_> = readers.iter().map(|reader| reader.subscribe("logs.shop")).collect();
     let load = &Load::default();
+
     let acknowledged = thread::scope(|scope| {
         let guard = LoadGuard(load);
         let publishers = [0, 1, 2, 3, 4, 5].map(|n| {

@@ -45,12 +45,14 @@ fn application_message_is_delivered_promptly() {
     let mut reader = subscriber(cluster.hub(2), "logs.orders");
     let mut application = Program::start(server.psql(&url));
     let mut input = application.stdin();
+
     let mut latencies = [0; 41].map(|_| {
         let sent = Instant::now();
         writeln!(input, "SELECT hubbub_publish('logs.orders', json_build_object('id', 7));").unwrap();
         assert_eq!(reader.event().get("data"), &json!({"id": 7}));
         sent.elapsed()
     });
+
     latencies.sort();
     println!("latency: median {:?}, maximum {:?}", latencies[20], latencies[40]);
     // Without `NOTIFY`, each message would wait up to a second for the next poll.
@@ -98,6 +100,7 @@ fn invalid_message_fails_in_transaction() {
         let error = server.try_sql(&url, &format!("SELECT hubbub_publish({arguments})")).unwrap_err();
         assert!(error.contains(expected), "{arguments}: {error}");
     }
+
     let mut eve = subscriber(&hub, "a.>");
     server.sql(&url, "CREATE ROLE shop LOGIN");
     let longest = "SELECT hubbub_publish(repeat('a.', 31) || repeat('ü', 481), 'x')";

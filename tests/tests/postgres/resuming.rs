@@ -43,6 +43,7 @@ fn cached_history_is_not_reported_as_complete_during_outage() {
     hub.client(Encoding::Json).call("publish chat stored").ok();
     hub.terminate();
     hub.wait_exit();
+
     let mut hub = with_postgres(&url, hub::builder()).start();
     let mut bob = hub.client(Encoding::Json);
     start_outage(server, &url, &hub);

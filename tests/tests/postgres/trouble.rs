@@ -78,6 +78,7 @@ fn in_doubt_commit_is_stored_and_delivered_once() {
     for reader in &mut readers {
         assert_eq!(reader.event().get("data"), "first");
     }
+
     let mut publish = keyed_publish("second");
     publish["headers"] = serde_json::json!({"title": "scissors"});
     assert!(bob.call_json(publish).error().1.contains("may or may not be stored"));
@@ -104,6 +105,7 @@ fn slow_database_blocks_only_durable_channels() {
         eve.call("publish chat quick").ok();
         assert_eq!(eve.event().get("data"), "quick");
     });
+
     wait_for_durability(&hub, "unavailable");
     server.sql(&url, "CREATE TABLE go ()");
     wait_for_durability(&hub, "one-machine");
@@ -131,6 +133,7 @@ fn server_hanging_in_transaction_releases_channel_lock() {
     let [hanging, other] = ["alpha", "beta"].map(|name| with_postgres(&url, hub::builder().name(name)).start());
     let mut bob = hanging.client(Encoding::Json);
     publish_with_retry(&mut bob, "first");
+
     let mut holder = hubbub_tests::Program::start(server.psql(&url));
     let mut input = holder.stdin();
     writeln!(input, "BEGIN; SELECT 1 FROM hubbub.channel WHERE name = 'logs.shop' FOR UPDATE;").unwrap();
@@ -142,6 +145,7 @@ fn server_hanging_in_transaction_releases_channel_lock() {
     );
     hanging.process().pause();
     drop(input);
+
     // The hung server was also the one that processed `hubbub_publish` rows, so the other must take
     // over.
     let mut eve = subscriber(&other, "orders");

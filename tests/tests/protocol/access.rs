@@ -113,6 +113,7 @@ fn every_command_enforces_permissions(encoding: Encoding) {
         if !supported || ["close", "password", "hello"].contains(&spec.name) {
             continue;
         }
+
         for role in roles {
             let mut client = match role {
                 "anonymous" => hub.client(encoding),
@@ -140,6 +141,7 @@ fn http_api_enforces_same_permissions() {
         format!("Authorization: Bearer {}", token.json()["token"].as_str().unwrap())
     };
     let roles = [("reader", header("reader")), ("writer", header("writer")), ("admin", header("root"))];
+
     let mut checked = 0;
     for spec in COMMANDS.iter().filter(|spec| spec.encodings != Encodings::TextOnly && spec.name != "password") {
         let (example, allowed) = permission_matrix(spec.name);
@@ -176,16 +178,19 @@ fn password_login_validates_credentials(encoding: Encoding) {
     assert!(error.1.contains("role=admin"), "{error:?}");
     admin.call("account add Ann role=admin horse battery staple").ok();
     assert_eq!(admin.call("account add ann role=admin other password").code(), "name-taken");
+
     let mut ann = hub.client(encoding);
     for invalid_login in ["login ann horse", "login nobody horse battery staple", "login tk_guess"] {
         assert_eq!(ann.call(invalid_login).code(), "not-allowed", "{invalid_login}");
     }
     ann.call("login ann horse battery staple").ok();
     assert_eq!(ann.whoami("name"), "Ann");
+
     ann.call("password correct horse battery").ok();
     let mut second_login = hub.client(encoding);
     assert_eq!(second_login.call("login ann horse battery staple").code(), "not-allowed");
     second_login.call("login ann correct horse battery").ok();
+
     admin.call("allow everyone status read").ok();
     let mut other = hub.client(encoding);
     assert_eq!(other.call("name ann").code(), "name-taken");
@@ -195,6 +200,7 @@ fn password_login_validates_credentials(encoding: Encoding) {
         let hello = json!({"op": "hello", "name": "ann", "password": "wrong"});
         assert_eq!(hub.client(encoding).call_json(hello).code(), "not-allowed");
     }
+
     let log = hub.log();
     assert!(!log.contains("horse"), "{log}");
 }
@@ -204,6 +210,7 @@ fn scoped_token_restricts_account_permissions(encoding: Encoding) {
     let mut admin = hub.operator();
     let token = admin.call("token create root can=publish=builds.> expires=90d of the build server");
     let token = token.json()["token"].as_str().unwrap().to_owned();
+
     let mut build = hub.client(encoding);
     build.call(&format!("login {token}")).ok();
     build.call("publish builds.shop ok").ok();
@@ -212,10 +219,12 @@ fn scoped_token_restricts_account_permissions(encoding: Encoding) {
     {
         assert_eq!(build.call(line).code(), "not-allowed", "{line}");
     }
+
     let listing = admin.call("access root");
     let row = &listing.json()["tokens"][0];
     assert_eq!((&row["can"], &row["label"]), (&json!(["write=builds.>"]), &json!("of the build server")));
     assert!(!listing.lines().join("").contains(&token[3..]), "the listing contains the token's secret");
+
     admin.call(&format!("token delete {}", row["id"].as_str().unwrap())).ok();
     assert!(build.expect_close("not-allowed").contains("revoked"));
     assert_eq!(hub.client(encoding).call(&format!("login {token}")).code(), "not-allowed");
@@ -229,16 +238,19 @@ fn token_caps_child_expiry_and_can_revoke_itself() {
         |client: &mut Client, line: &str| client.call(line).json()["token"].as_str().unwrap().to_owned();
     let narrow = token(&mut admin, "token create writer can=publish=team.x expires=30m");
     let wide = token(&mut admin, "token create writer expires=1h");
+
     let mut writer = hub.client(Encoding::Json);
     writer.call(&format!("login {wide}")).ok();
     let error = writer.call("token create writer").error();
     assert!(error.1.contains("requires admin privileges"), "a passwordless account cannot create tokens: {error:?}");
     admin.call("account change writer battery-staple").ok();
     token(&mut writer, "token create writer expires=9d");
+
     let tokens = admin.call("access writer").json()["tokens"].as_array().unwrap().clone();
     let expirations: std::collections::BTreeSet<_> =
         tokens.iter().map(|token| token["expires_at"].as_str()).collect();
     assert_eq!((tokens.len(), expirations.len()), (3, 2), "{expirations:?}");
+
     writer.call(&format!("login {narrow}")).ok();
     assert_eq!(writer.call(&format!("token delete {wide}")).code(), "not-allowed");
     writer.send(&format!("token delete {narrow}"));
@@ -252,6 +264,7 @@ fn revocation_takes_effect_immediately(encoding: Encoding) {
     reader.call("subscribe team.a team.b").ok();
     let error = reader.call("subscribe >").error();
     assert!(error.1.contains("\"team.>\" is allowed"), "{error:?}");
+
     admin.call("deny reader team.b").ok();
     let notice = reader.line();
     assert!(notice.contains("team.b is closed to you"), "{notice}");
@@ -259,10 +272,12 @@ fn revocation_takes_effect_immediately(encoding: Encoding) {
     admin.call("publish team.b secret").ok();
     admin.call("publish team.a open").ok();
     assert!(reader.line().contains("open"));
+
     let mut writer = logged_in(&hub, encoding, "writer");
     writer.call("publish team.a 1").ok();
     admin.call("allow writer team.> none").ok();
     assert_eq!(writer.call("publish team.a 2").code(), "not-allowed");
+
     admin.call("account delete reader").ok();
     reader.expect_close("not-allowed");
 }
@@ -272,6 +287,7 @@ fn accounts_and_acls_survive_restart() {
     let data = tempfile::tempdir().unwrap();
     let hub = restrict(hub::builder().data_dir(data.path()).start());
     let token = hub.operator().call("token create writer").json()["token"].as_str().unwrap().to_owned();
+
     let (addr, data_dir) = hub.kill();
     let restarted = hub::builder().data_dir(&data_dir).listen(addr).start();
     let mut writer = restarted.client(Encoding::Json);
@@ -286,6 +302,7 @@ fn lists_are_filtered_by_read_permission() {
     let mut admin = hub.operator();
     admin.call("create ops.secret").ok();
     admin.call("create team.open").ok();
+
     let mut reader = logged_in(&hub, Encoding::Json, "reader");
     assert_eq!(reader.call("channels").json()["channels"].as_array().unwrap().len(), 1);
     let mut writer = logged_in(&hub, Encoding::Json, "writer");
@@ -303,12 +320,14 @@ fn admins_can_kick_and_ban() {
     let mut reader = logged_in(&hub, Encoding::Json, "reader");
     admin.call("kick reader take a walk").ok();
     assert!(reader.expect_close("not-allowed").contains("take a walk"));
+
     let mut reader = logged_in(&hub, Encoding::Json, "reader");
     admin.call("ban reader for=1h too loud").ok();
     assert!(reader.expect_close("not-allowed").contains("too loud"));
     let token = admin.call("token create reader").json()["token"].as_str().unwrap().to_owned();
     let login = format!("login {token}");
     assert_eq!(hub.client(Encoding::Text).call(&login).code(), "not-allowed");
+
     admin.call("unban reader").ok();
     hub.client(Encoding::Text).call(&login).ok();
 }
@@ -352,6 +371,7 @@ fn connections_are_limited_per_user() {
     assert_eq!(client.call("ping").ok(), "pong");
     }
     hub.client(Encoding::Text).expect_close("too-many");
+
     clients.pop();
     let try_connect = || {
         let mut client = hub.client(Encoding::Text);
@@ -374,6 +394,7 @@ fn password_throttling_does_not_block_token_login() {
         code == "rate-limited"
     });
     assert!(is_throttled, "eleven wrong passwords were verified");
+
     // Tokens cannot be guessed, so they are exempt from throttling.
     logged_in(&hub, Encoding::Json, "ann").call("ping").ok();
 }
@@ -390,6 +411,7 @@ fn offline_messages_are_delivered_on_login() {
     for _ in 0..2 {
         admin.call_json(json!({"op": "msg", "to": "reader", "data": "once", "once": "k1"})).ok();
     }
+
     let mut reader = logged_in(&hub, Encoding::Text, "reader");
     assert!(reader.line().ends_with("> call me"));
     assert!(reader.line().ends_with("> it is urgent"));
@@ -429,6 +451,7 @@ fn token_scope_is_evaluated_like_acl_rules() {
         "bad-argument",
         "an empty scope, as from an unset shell variable, is rejected"
     );
+
     let token = admin.call("token create root can=read-write=>,none=private.>").json()["token"].clone();
     let mut script = hub.client(Encoding::Text);
     admin.call("msg root for a person").ok();

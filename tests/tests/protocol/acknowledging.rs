@@ -30,17 +30,20 @@ fn job_is_redelivered_until_acked(encoding: Encoding) {
     assert_eq!(bob.call("publish jobs resize").ok(), "published jobs to 1");
     let (delivery, attempt, data) = next_job(&mut members[0]);
     assert_eq!((attempt, &*data), (1, "resize"));
+
     // A nack triggers redelivery.
     members[0].call(&format!("nack {delivery}")).ok();
     let (delivery, attempt, _) = next_job(&mut members[0]);
     assert_eq!(attempt, 2);
     members[0].call(&format!("working {delivery}")).ok();
     members[0].assert_no_events();
+
     // When the member disconnects, the job is redelivered to another member.
     members[1].call("subscribe jobs group=workers ack=on").ok();
     members.remove(0).call("close").ok();
     let (delivery, attempt, data) = next_job(&mut members[0]);
     assert_eq!((attempt, &*data), (3, "resize"));
+
     members[0].call(&format!("ack {delivery}")).ok();
     members[0].call("unsubscribe jobs").ok();
     members[0].call("subscribe jobs group=workers ack=on").ok();
@@ -55,12 +58,14 @@ fn in_flight_limit_caps_deliveries(encoding: Encoding) {
     for n in 1..=5 {
         bob.call(&format!("publish jobs.a {n}")).ok();
     }
+
     let jobs: Vec<_> = (0..3).map(|_| next_job(&mut member)).collect();
     member.assert_no_events();
     assert_eq!(jobs.iter().map(|(_, _, data)| &**data).collect::<Vec<_>>(), ["1", "2", "3"]);
     let groups = hub.client(Encoding::Json).call("groups").json().clone();
     let row = json!({"group": "workers", "channel": "jobs.*", "members": 1, "waiting": 2, "in_flight": 3});
     assert_eq!(groups, json!({ "groups": [row] }));
+
     member.call(&format!("ack {}", jobs[1].0)).ok();
     assert_eq!(next_job(&mut member).2, "4");
     member.assert_no_events();
@@ -73,6 +78,7 @@ fn exhausted_job_is_dead_lettered(encoding: Encoding) {
     let mut member = hub.client(encoding);
     member.call("subscribe jobs group=workers ack=on attempts=2 wait=3s").ok();
     hub.named(encoding, "bob").call("publish jobs impossible").ok();
+
     let (delivery, _, _) = next_job(&mut member);
     member.call(&format!("nack {delivery} 10ms")).ok();
     assert_eq!(next_job(&mut member).1, 2);
@@ -99,6 +105,7 @@ fn invalid_options_and_acks_are_rejected(encoding: Encoding) {
         assert_eq!(member.call(invalid).code(), "bad-argument", "{invalid}");
     }
     assert_eq!(member.call("subscribe $sys.> group=a ack=on").code(), "not-allowed");
+
     member.call("subscribe jobs group=a ack=on").ok();
     let mut bob = hub.named(encoding, "bob");
     bob.call("publish jobs x").ok();
@@ -115,10 +122,12 @@ fn new_group_can_start_from_history() {
     for n in 1..=3 {
         bob.call(&format!("publish jobs {n}")).ok();
     }
+
     let mut member = hub.client(Encoding::Json);
     member.call("subscribe jobs group=late ack=on in_flight=9 since=1m").ok();
     let payloads: Vec<String> = (0..3).map(|_| next_job(&mut member).2).collect();
     assert_eq!(payloads, ["1", "2", "3"]);
+
     let mut other = hub.client(Encoding::Json);
     other.call("subscribe jobs group=new ack=on").ok();
     other.assert_no_events();

@@ -93,6 +93,7 @@ fn only_creator_or_operator_can_delete_channel(encoding: Encoding) {
         bob= error no-such-channel: …
     ";
     play(&hub, encoding, script);
+
     let mut operator = hub.operator();
     operator.call("delete ops").ok();
     assert_eq!(operator.call("channels ops").json()["channels"], json!([]));
@@ -131,6 +132,7 @@ fn channel_names_are_validated(encoding: Encoding) {
         assert_eq!(client.call(&format!("publish {wildcard} hi")).code(), "bad-channel", "{wildcard}");
         assert_eq!(client.call(&format!("create {wildcard}")).code(), "bad-channel", "{wildcard}");
     }
+
     // Names are case-sensitive.
     client.call("subscribe Case").ok();
     assert_eq!(client.call("publish case hi").ok(), "published case to 0");
@@ -189,6 +191,7 @@ fn overlapping_patterns_deliver_one_copy(encoding: Encoding) {
     if encoding != Encoding::Text {
         assert_eq!(event.json.get("via"), None, "the exact subscription matched");
     }
+
     reader.call("unsubscribe a.b").ok();
     assert_eq!(writer.call("publish a.b again").ok(), "published a.b to 1");
     let event = reader.event();
@@ -235,6 +238,7 @@ fn channels_are_listed_by_pattern(encoding: Encoding) {
     ";
     let hub = Hub::start();
     play(&hub, encoding, script);
+
     let mut client = hub.client(encoding);
     client.call("subscribe $sys.client.closed").ok();
     let system_channels = client.call("channels $sys.>").lines().join("\n");

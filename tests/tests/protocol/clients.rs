@@ -17,6 +17,7 @@ fn open_clients_are_listed_with_subscriptions(encoding: Encoding) {
     bob.call("subscribe ops a.*").ok();
     let _eve = hub.named(Encoding::Frame, "eve");
     let _silent = hub.socket();
+
     let reply = wait::until("three clients", || Some(bob.call("clients")).filter(|r| r.rows().len() == 3));
     let rows = reply.rows().join("\n");
     assert_eq!(reply.ok(), "3 clients", "{rows}");
@@ -37,11 +38,13 @@ fn closed_clients_are_listed_with_reason(encoding: Encoding) {
     polite.call("publish ops one").ok();
     polite.call("publish ops two").ok();
     polite.call("close").ok();
+
     let mut clumsy = hub.named(encoding, "clumsy");
     let long = format!("reverse {}", "x".repeat(600));
     clumsy.send(&long);
     clumsy.expect_close("too-large");
     drop(hub.named(encoding, "sudden"));
+
     let rows = wait::until("three closed clients", || {
         let rows = watcher.call("clients closed").json()["clients"].as_array().unwrap().clone();
         (rows.len() == 3).then_some(rows)
@@ -56,11 +59,13 @@ fn closed_clients_are_listed_with_reason(encoding: Encoding) {
     for row in &rows {
         assert!(row["closed_at"].as_str().unwrap() >= row["connected_at"].as_str().unwrap(), "{row}");
     }
+
     let all = watcher.call("clients all");
     assert_eq!(all.json()["clients"].as_array().unwrap().len(), 4);
     let closed: Vec<&Value> =
         all.json()["clients"].as_array().unwrap().iter().filter(|c| c.get("closed_at").is_some()).collect();
     assert_eq!(closed.len(), 3);
+
     let mut client = hub.client(encoding);
     let listing = client.call("clients closed polite").rows().join("\n");
     assert!(listing.contains("closed=closed by client") && listing.contains("in=2 out=2"), "{listing}");
@@ -126,10 +131,12 @@ fn list_is_truncated_at_limit() {
     let truncated = client.call_json(json!({"op": "clients", "limit": 2}));
     assert_eq!(truncated.json()["clients"].as_array().unwrap().len(), 2);
     assert_eq!(truncated.json()["truncated"], true);
+
     let complete = client.call_json(json!({"op": "clients", "scope": "server"}));
     assert_eq!(complete.json()["clients"].as_array().unwrap().len(), 6);
     assert_eq!(complete.json().get("truncated"), None);
     assert_eq!(client.call_json(json!({"op": "clients", "scope": "galaxy"})).code(), "bad-argument");
+
     let mut text = hub.client(Encoding::Text);
     let reply = text.call("clients limit=2");
     assert!(reply.rows().len() == 2 && reply.ok().contains("more"), "{reply:?}");

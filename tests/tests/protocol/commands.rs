@@ -130,6 +130,7 @@ fn help_lists_commands_and_describes_one(encoding: Encoding) {
         let in_all_encodings = spec.encodings == Encodings::All;
         assert!(!in_all_encodings || listed.contains(spec.name), "help does not list {}", spec.name);
     }
+
     let details = client.call("help nick").lines().join("\n");
     assert!(details.contains("name [NEW]") && details.contains("nick"), "{details}");
     assert_eq!(client.call("help xyzzy").code(), "bad-command");
@@ -202,6 +203,7 @@ fn errors_have_code_and_hint(encoding: Encoding) {
     other.call("subscribe ops").ok();
     let mut client = hub.named(encoding, "bob");
     let long = "x".repeat(1100);
+
     let cases = [
         ("xyzzy", "bad-command", "help"),
         ("publish ops", "bad-argument", "data"),
@@ -240,6 +242,7 @@ fn errors_have_code_and_hint(encoding: Encoding) {
         (&format!("welcome {long}"), "too-large", "1024"),
         (&format!("serve big {long}"), "too-large", "1024"),
     ];
+
     let mut failures = Vec::new();
     for (line, code, hint) in cases {
         let reply = client.call(line);
@@ -251,6 +254,7 @@ fn errors_have_code_and_hint(encoding: Encoding) {
             ));
         }
     }
+
     assert!(failures.is_empty(), "{failures:#?}");
     client.assert_no_events();
 }
@@ -307,10 +311,12 @@ fn stats_reflect_client_activity(encoding: Encoding) {
     let mut client = hub.client(encoding);
     client.call("subscribe ops a.*").ok();
     let before = hubbub_tests::wire::fields(client.call("stats").rows());
+
     for _ in 0..5 {
         client.call("publish ops hi").ok();
     }
     client.call("whois nobody").code();
+
     let reply = client.call("stats");
     let stats = hubbub_tests::wire::fields(reply.rows());
     let number = |key: &str| stats[key].parse::<f64>().unwrap_or_else(|_| panic!("{key} of {stats:?}"));
@@ -362,10 +368,12 @@ fn subscription_service_and_header_limits_are_enforced() {
     client.call("subscribe c.7").ok(); // already subscribed, so it does not count
     client.call("unsubscribe c.7").ok();
     client.call("subscribe c.1000").ok();
+
     for n in 0..100 {
         client.call(&format!("serve s{n}")).ok();
     }
     assert_eq!(client.call("serve s100").code(), "too-many");
+
     let headers: serde_json::Map<_, _> = (0..65).map(|n| (format!("h{n}"), json!("v"))).collect();
     let publish = json!({"op": "publish", "channel": "ops", "data": 1, "headers": headers});
     assert_eq!(client.call_json(publish).code(), "too-many");

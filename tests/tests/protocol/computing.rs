@@ -45,6 +45,7 @@ fn every_service_responds(encoding: Encoding) {
             assert_eq!(reply.json()["data"], serde_json::from_str::<Value>(expected).unwrap());
         }
     }
+
     let points = client.call("request points").ok().strip_prefix("points: ").unwrap().to_owned();
     let points: Value = serde_json::from_str(&points).unwrap();
     assert_eq!(points["bytes"].as_str().unwrap().len(), 32);

@@ -127,11 +127,13 @@ fn command_size_limit_is_inclusive(encoding: Encoding) {
             _ => format!("{command}\r\n").into_bytes(),
         }
     };
+
     let mut client = hub.client(encoding);
     client.call("ping").ok();
     let bytes = command_of_length(limit);
     client.socket().send(bytes);
     assert!(client.reply("a command at the limit").lines().last().unwrap().starts_with("ok"));
+
     let bytes = command_of_length(limit + 1);
     client.socket().send(bytes);
     let reason = client.expect_close("too-large");
@@ -163,6 +165,7 @@ fn nothing_is_sent_before_encoding_is_detected() {
     for socket in &mut sockets {
         assert_eq!(socket.line_within(Duration::from_millis(400)), None);
     }
+
     let [mut text, mut json, mut framed] = sockets;
     text.send("ping\n");
     assert_eq!(text.expect_line(), "ok pong");
@@ -170,8 +173,10 @@ fn nothing_is_sent_before_encoding_is_detected() {
     assert!(greeting.starts_with("* welcome to ") && greeting.contains("anon-"), "{greeting}");
     text.send("name ann\n");
     assert_eq!(text.expect_line(), "ok name ann");
+
     json.send("{\"op\":\"ping\",\"id\":\"late\"}\n");
     assert!(json.expect_line().starts_with(r#"{"re":"late","ok":{"pong":true"#));
+
     framed.send(frame(br#"{"op":"ping","id":1}"#));
     assert!(framed.frame().unwrap().starts_with(br#"{"re":1,"#));
 }
@@ -235,6 +240,7 @@ fn crlf_and_blank_lines_are_tolerated() {
     text.send("\r\n\n  \nping\r\nreverse abc\nname bob\r\n\n");
     let mut next_reply = || std::iter::repeat_with(|| text.expect_line()).find(|line| !line.starts_with("* "));
     assert_eq!([next_reply(), next_reply(), next_reply()].map(Option::unwrap), ["ok pong", "ok cba", "ok name bob"]);
+
     let mut json = hub.socket();
     json.send("{\"op\":\"ping\",\"id\":1}\r\n\r\n\n \n{\"op\":\"ping\",\"id\":2}\n");
     assert!(json.expect_line().starts_with(r#"{"re":1,"#));
@@ -254,6 +260,7 @@ fn frame_length_is_checked_before_allocation() {
         let rss_growth = hub.process().rss().saturating_sub(before);
         assert!(rss_growth < 1 << 20, "the length prefix alone allocated {rss_growth} bytes");
     }
+
     let mut client = hub.client(Encoding::Frame);
     client.call("ping").ok();
     client.socket().send(frame(b""));
@@ -275,6 +282,7 @@ fn text_encoding_escapes_control_characters() {
         .filter_map(char::from_u32)
         .collect();
     let payload: String = control_chars.iter().collect();
+
     let send = |client: &mut Client, object: Value| client.call_json(object).ok().to_owned();
     send(&mut writer, json!({"op": "publish", "channel": "ops", "data": payload}));
     send(&mut writer, json!({"op": "publish", "channel": "ops", "data": {"a": [payload], (&*payload): 1}}));
@@ -283,6 +291,7 @@ fn text_encoding_escapes_control_characters() {
     send(&mut writer, json!({"op": "welcome", "text": payload}));
     send(&mut writer, json!({"op": "serve", "service": "odd", "about": payload}));
     send(&mut writer, json!({"op": "hello", "client": payload}));
+
     let mut output: Vec<String> = Vec::new();
     for query in
         ["history ops", "topic topical", "channels", "whois writer", "services", "clients", "who ops"]

@@ -18,6 +18,7 @@ fn client_lifecycle_events_are_published(encoding: Encoding) {
     let anon = bob.whoami("name");
     bob.call("name bob").ok();
     bob.call("close").ok();
+
     let events: Vec<String> = (0..3).map(|_| watcher.line()).collect();
     for (line, channel, parts) in [
         (&events[0], "[$sys.client.opened] ", [&id, &anon]),
@@ -39,6 +40,7 @@ fn client_welcome_is_sent_once_per_sender(encoding: Encoding) {
     assert_eq!(bob.call("motd").ok(), "I answer after lunch");
     assert!(eve.call("whois bob").lines().join("\n").contains("welcome: I answer after lunch"));
     eve.assert_no_events();
+
     eve.call("msg bob hi").ok();
     assert_eq!(eve.line(), "* welcome from bob: I answer after lunch");
     eve.call("msg bob hi again").ok();
@@ -52,6 +54,7 @@ fn server_welcome_is_sent_to_new_clients(encoding: Encoding) {
     let mut operator = hub.operator();
     operator.call("welcome scope=server maintenance at noon").ok();
     assert_eq!(operator.call("welcome scope=server").ok(), "maintenance at noon");
+
     match encoding {
         Encoding::Text => {
             let mut socket = hub.socket();

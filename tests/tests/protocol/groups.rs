@@ -23,6 +23,7 @@ fn assert_load_balanced(encoding: Encoding, pattern: &str, channel: &str) {
     let mut non_members: Vec<Client> = (0..2).map(|_| hub.client(encoding)).collect();
     non_members[0].call(&format!("subscribe {pattern}")).ok();
     non_members[1].call(&format!("subscribe {pattern} group=lonely")).ok();
+
     let mut writer = hub.client(encoding);
     for _ in 0..30 {
         assert_eq!(writer.call(&format!("publish {channel} job")).ok(), format!("published {channel} to 3"));
@@ -54,6 +55,7 @@ fn resubscribing_replaces_group(encoding: Encoding) {
     for member in &mut members {
         member.call("subscribe jobs group=workers").ok();
     }
+
     let mut writer = hub.client(encoding);
     assert_eq!(writer.call("publish jobs one").ok(), "published jobs to 1");
     members[0].call("subscribe jobs").ok();

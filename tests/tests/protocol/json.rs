@@ -78,6 +78,7 @@ fn malformed_command_is_rejected_without_disconnect() {
         (&format!(r#"{{"op":"publish","channel":"a","data":{}}}"#, deep(100_000)), "too-deep"),
         (&format!(r#"{{"op":"ping","x":{}}}"#, "[".repeat(100_000)), "too-deep"),
     ];
+
     let mut socket = hub.socket();
     socket.send("{\"op\":\"ping\"}\n");
     for (line, code) in cases {
@@ -87,6 +88,7 @@ fn malformed_command_is_rejected_without_disconnect() {
         socket.send("{\"op\":\"ping\",\"id\":1}\n");
         assert!(socket.expect_line().starts_with(r#"{"re":1,"ok""#));
     }
+
     let reply = raw_reply(&hub, &format!(r#"{{"op":"publish","id":1,"channel":"a","data":{}}}"#, deep(31)));
     assert!(reply.starts_with(r#"{"re":1,"ok""#), "depth 32, including the command object, is allowed: {reply}");
 }
@@ -164,6 +166,7 @@ fn hello_sets_name_and_returns_limits() {
         let whois = client.call(&format!("whois {name}"));
         assert_eq!(whois.json()["client"], "test/1");
     }
+
     let Some(_eve) = hub.remote_client(Encoding::Json, "eve") else { return };
     let mut client = hub.client(Encoding::Json);
     let conflict = client.call_json(json!({"op": "hello", "name": "EVE"}));
@@ -178,11 +181,13 @@ fn missed_heartbeats_close_connection() {
     silent.call_json(json!({"op": "hello", "heartbeat": 1})).ok();
     let mut alive = hub.client(Encoding::Json);
     alive.call_json(json!({"op": "hello", "heartbeat": 1})).ok();
+
     let mut pings = 0;
     for _ in 0..5 {
         assert_eq!(alive.event().json, json!({"event": "ping"}));
         alive.call("ping").ok();
     }
+
     loop {
         let event = silent.event();
         if event.json == json!({"event": "ping"}) {

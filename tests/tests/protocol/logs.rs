@@ -26,8 +26,10 @@ fn attempt_log_injection(format: &str) -> (Hub, String) {
     let mut text = hub.client(Encoding::Text);
     text.call("\u{1b}[31m\u{7}\u{202e}forged").code();
     drop(text);
+
     hub.terminate();
     hub.wait_exit();
+
     let log = hub.stdout();
     assert!(log.lines().count() >= 3, "{log}");
     assert_eq!(hub.stderr(), "", "unexpected output on stderr");
@@ -46,6 +48,7 @@ fn json_log_has_one_object_per_line() {
             assert!(object[key].is_string(), "no {key} in {line}");
         }
     }
+
     let closed = log.lines().find(|l| l.contains("client closed")).unwrap();
     for part in ["closed by client", "127.0.0.1:", "\"messages_in\":0"] {
         assert!(closed.contains(part), "no {part} in {closed}");
@@ -94,11 +97,13 @@ fn server_survives_broken_log_pipe() {
     let ready: Value =
         wait::until("the hub", || serde_json::from_str(&std::fs::read_to_string(&ready_path).ok()?).ok());
     let addr = ready["client_addr"].as_str().unwrap().parse().unwrap();
+
     for _ in 0..20 {
         let mut client = hubbub_tests::Client::connect(addr, Encoding::Text);
         client.call("name bob").ok();
         client.call("close").ok();
     }
+
     let data = dir.path().join("data");
     assert_eq!(crate::options::run(&["shutdown", "--data-dir", data.to_str().unwrap()]).0, Some(0));
     shell.wait().unwrap();

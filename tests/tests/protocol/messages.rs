@@ -22,6 +22,7 @@ fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
     wildcard.call("subscribe race.>").ok();
     let mut text = hub.client(Encoding::Text);
     text.call("subscribe race.*").ok();
+
     std::thread::scope(|scope| {
         for p in 0..PUBLISHERS {
             let mut publisher = hub.named(encoding, &format!("p{p}"));
@@ -35,12 +36,14 @@ fn concurrent_publishers_preserve_order_and_sequence(encoding: Encoding) {
             });
         }
     });
+
     let mut received = Vec::new();
     for client in [&mut exact, &mut wildcard] {
         received.push(check_order(client, PUBLISHERS * MESSAGES_PER_PUBLISHER));
         client.assert_no_events();
     }
     assert_eq!(received[0], received[1], "subscribers saw different orders");
+
     let mut last: HashMap<String, i64> = HashMap::new();
     for _ in 0..PUBLISHERS * MESSAGES_PER_PUBLISHER {
         let line = text.line();
@@ -62,6 +65,7 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
     wildcard.call("subscribe *").ok();
     let mut text = hub.client(Encoding::Text);
     text.call("subscribe long short").ok();
+
     let mut publisher = hub.named(encoding, "ann");
     let sent: Vec<(&str, String)> = (0..60)
         .map(|n| {
@@ -71,6 +75,7 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
             (channel, format!("{n} {special}{}", ["ab", "cde", "f"][n % 3].repeat(length / 2)))
         })
         .collect();
+
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for (channel, data) in &sent {
@@ -91,6 +96,7 @@ fn large_messages_arrive_intact_and_in_order(encoding: Encoding) {
             assert_eq!(text.line(), format!("[{channel}] ann: {data}"));
         }
     });
+
     // The history holds only the newest messages that fit in `--history-bytes`.
     let history = wildcard.call("history long 10").json().clone();
     let history: Vec<_> =
@@ -124,11 +130,13 @@ fn direct_message_reaches_only_recipient(encoding: Encoding) {
     let mut eve = hub.named(encoding, "eve");
     let mut other = hub.named(encoding, "other");
     other.call("subscribe >").ok();
+
     let reply = eve.call("msg BOB the build  is red");
     reply.ok();
     if encoding != Encoding::Text {
         assert_eq!(reply.json()["delivered_to"], json!([bob.whoami("client_id")]));
     }
+
     let event = bob.event();
     assert_eq!(event.line, "<eve> the build  is red");
     if encoding != Encoding::Text {
@@ -136,6 +144,7 @@ fn direct_message_reaches_only_recipient(encoding: Encoding) {
         assert_eq!(keys, ["at", "data", "event", "from", "origin"]);
         assert_eq!(event.get("event"), "direct");
     }
+
     eve.call("msg eve to myself").ok();
     assert_eq!(eve.line(), "<eve> to myself");
     for client in [&mut bob, &mut eve, &mut other] {
@@ -166,12 +175,14 @@ fn message_event_matches_documented_format() {
     for client in [&mut text, &mut framed, &mut reader] {
         client.call("subscribe ops").ok();
     }
+
     let published = bob.call_json(json!({
         "op": "publish", "channel": "#ops", "data": {"text": "Build 512 failed\nsee log", "n": [1, 2]},
         "headers": {"severity": "high"}, "reply": "ops.answers",
     }));
     let ok = published.json().clone();
     assert_eq!((&ok["seq"], &ok["subscribers"]), (&json!(1), &json!(3)));
+
     let line = reader.socket().expect_line();
     let start = r#"{"event":"message","channel":"ops","from":"bob","seq":1,"origin":"alpha-"#;
     assert!(line.starts_with(start), "{line}");
@@ -185,6 +196,7 @@ fn message_event_matches_documented_format() {
     assert_eq!(event["headers"], json!({"severity": "high"}));
     assert_eq!(event["reply"], "ops.answers");
     assert_eq!(event.get("via"), None);
+
     assert_eq!(text.line(), r#"[ops] bob: {"n":[1,2],"text":"Build 512 failed\nsee log"}"#);
     let body: serde_json::Value = serde_json::from_slice(&framed.socket().frame().unwrap()).unwrap();
     assert_eq!(body, event, "frames carry the same objects");
@@ -201,6 +213,7 @@ fn multiline_json_is_delivered_on_one_line() {
         client.call("subscribe ops").ok();
     }
     let mut framed = hub.named(Encoding::Frame, "bob");
+
     let pretty = "{\n\t\"op\": \"publish\",\r\n \"id\": 1, \"channel\": \"ops\",\n \"data\": {\n  \"a b\": [1,\n 2]\n }\n}";
     let bytes = hubbub_tests::wire::frame(pretty.as_bytes());
     framed.socket().send(bytes);
@@ -291,6 +304,7 @@ fn rejected_publish_does_not_corrupt_prefix_cache(encoding: Encoding) {
         bob.call("publish ops after").ok();
         assert_eq!([ann.line(), ann.line()], ["[ops] bob: before", "[ops] bob: after"]);
     }
+
     // Repeat with pipelined commands.
     if encoding != Encoding::Text {
         for channel in ["ops", "ops", "$sys.x", "$sys.x", "ops", "ops"] {

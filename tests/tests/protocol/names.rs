@@ -31,9 +31,11 @@ fn names_are_exclusive_and_case_insensitive(encoding: Encoding) {
     let (code, message) = eve.call("name bOB").error();
     assert!(code == "name-taken" && message.contains("taken"), "{code}: {message}");
     assert!(eve.whoami("name").starts_with("anon-"), "a rejected rename has no effect");
+
     assert_eq!(bob.call("name BOB").ok(), "name BOB", "the owner can change the case");
     assert!(eve.call("msg bob hi").ok().starts_with("sent to "));
     assert!(bob.line().ends_with("> hi"));
+
     assert_eq!(bob.call("name robert").ok(), "name robert");
     assert_eq!(eve.call("name bob").ok(), "name bob");
     assert!(
@@ -64,6 +66,7 @@ fn direct_message_reaches_all_connections_of_name(encoding: Encoding) {
     }
     assert_eq!(eve.line(), "* welcome from BOB: back at noon");
     eve.assert_no_events();
+
     let whois = eve.call("whois bob");
     match encoding {
         Encoding::Text => {
@@ -71,6 +74,7 @@ fn direct_message_reaches_all_connections_of_name(encoding: Encoding) {
         }
         _ => assert_eq!((&whois.json()["name"], &whois.json()["connections"]), (&"BOB".into(), &3.into())),
     }
+
     // Leave a single connection named bob.
     bobs[2].call("name robert").ok();
     bobs.remove(1).call("close").ok();
@@ -125,6 +129,7 @@ fn rename_event_includes_old_and_new_name() {
     let first = watcher.event();
     assert_eq!(first.get("channel"), "$sys.client.named");
     assert_eq!(first.get("data")["name"], "bob");
+
     bob.call("name robert").ok();
     let second = watcher.event();
     assert_eq!(second.get("data")["name"], "robert");

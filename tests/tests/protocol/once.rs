@@ -15,6 +15,7 @@ fn assert_duplicate_gets_original_reply(encoding: Encoding) {
     let first = bob.call_json(publish("ops", 1, "a1")).json().clone();
     assert_eq!((&first["seq"], &first["subscribers"]), (&json!(1), &json!(1)));
     bob.call("publish ops 2").ok();
+
     // Retry on a new connection, as a client would after reconnecting.
     let mut reconnected = hub.client(encoding);
     let mut command = publish("ops", 1, "a1");
@@ -22,6 +23,7 @@ fn assert_duplicate_gets_original_reply(encoding: Encoding) {
     assert_eq!(reconnected.call_json(command).json(), &first);
     assert_eq!(reconnected.call_json(publish("dev", 3, "a1")).json()["seq"], 1, "keys are scoped by channel");
     assert_eq!(reconnected.call_json(publish("ops", 4, "a2")).json()["seq"], 3);
+
     let data = reader.drain_events().iter().map(|event| event.get("data").clone()).collect::<Vec<_>>();
     assert_eq!(data, [json!(1), json!("2"), json!(3), json!(4)]);
 }
@@ -47,6 +49,7 @@ fn duplicates_are_detected_within_pipelined_batch() {
         command["id"] = json!(id);
         format!("{command}\n")
     };
+
     let batches: [&[u64]; 3] = [&[3, 4, 5], &[1, 2, 3, 4, 5, 6, 7, 6], &[9, 8, 9, 7]];
     let mut seqs = Vec::new();
     for batch in batches {
@@ -57,6 +60,7 @@ fn duplicates_are_detected_within_pipelined_batch() {
             seqs.push(reply["ok"]["seq"].as_u64().unwrap());
         }
     }
+
     assert_eq!(seqs, [1, 2, 3, 4, 5, 1, 2, 3, 6, 7, 6, 8, 9, 8, 7]);
     let events = reader.drain_events();
     let data: Vec<_> = events.iter().map(|event| event.get("data").as_u64().unwrap()).collect();
@@ -100,6 +104,7 @@ fn retried_request_runs_once_across_connections() {
     first.send_json(command.clone());
     let id = provider.event().get("request_id").as_str().unwrap().to_owned();
     drop(first);
+
     let mut second = hub.client(Encoding::Frame);
     second.send_json(command.clone());
     second.call_json(json!({"op": "whoami"})).ok();

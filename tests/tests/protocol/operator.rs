@@ -14,6 +14,7 @@ fn operator_token_is_private_and_grants_access() {
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(hub.token().len() >= 32, "{:?} is too short", hub.token());
     assert_ne!(hub.token(), Hub::start().token());
+
     for encoding in Encoding::ALL {
         let mut client = hub.client(encoding);
         assert_eq!(client.call("welcome scope=server no").code(), "not-allowed");
@@ -41,6 +42,7 @@ fn ten_wrong_tokens_close_connection(encoding: Encoding) {
     guesser.send("operator guess-10");
     assert_eq!(guesser.reply("the last guess").code(), "not-allowed");
     guesser.expect_close("not-allowed");
+
     let mut other = hub.client(encoding);
     other.call(&format!("operator {}", hub.token())).ok();
 }
@@ -101,6 +103,7 @@ fn drain_delivers_acknowledged_messages() {
     for n in 0..3_000 {
         writer.send(&format!("publish ops {n} {payload}"));
     }
+
     // Wait for one reply first, since the drain uses another connection and could overtake every
     // publish.
     let mut acknowledged = u64::from(next_reply_is_ok(&mut writer).unwrap());
@@ -110,6 +113,7 @@ fn drain_delivers_acknowledged_messages() {
     while let Some(is_ok) = next_reply_is_ok(&mut writer) {
         acknowledged += u64::from(is_ok);
     }
+
     let mut received = 0;
     while let Some(event) = reader.next_event() {
         if event.get("event") == "message" {
@@ -144,6 +148,7 @@ fn drain_with_pending_request(deadline: &str) -> (Hub, Client, String, Client) {
     worker.call("serve deploy").ok();
     caller.send_json(json!({"op": "request", "service": "deploy", "data": "shop", "timeout_ms": 60_000}));
     let id = worker.event().get("request_id").as_str().unwrap().to_owned();
+
     let mut idle = hub.client(Encoding::Json);
     idle.call("ping").ok();
     hub.terminate();
@@ -154,6 +159,7 @@ fn drain_with_pending_request(deadline: &str) -> (Hub, Client, String, Client) {
 #[test]
 fn drain_waits_for_in_flight_requests() {
     let (mut hub, mut worker, id, mut caller) = drain_with_pending_request("60s");
+
     assert_eq!(worker.call("request echo more").code(), "draining");
     worker.call_json(json!({"op": "respond", "request_id": id, "data": "done"})).ok();
     assert_eq!(caller.reply("the request").json()["data"], "done");
@@ -182,10 +188,12 @@ fn first_signal_does_not_abort_commanded_drain() {
     worker.call("serve deploy").ok();
     caller.send("request deploy shop");
     let id = worker.event().get("request_id").clone();
+
     hub.operator().call_json(json!({"op": "drain", "deadline_ms": 60_000})).ok();
     hub.wait_for_log("\"draining\",\"clients\"");
     hub.terminate();
     hub.wait_for_log("stop signal received");
+
     worker.call_json(json!({"op": "respond", "request_id": id, "data": "done"})).ok();
     assert_eq!(caller.reply("the request").json()["data"], "done");
     drop((worker, caller));
@@ -211,6 +219,7 @@ fn new_connections_are_rejected_during_drain() {
     let (mut hub, mut stalled) = hub_with_stalled_client("60s");
     let mut other = hub.client(Encoding::Json);
     other.call("ping").ok();
+
     hub.terminate();
     // A connection that races with the signal may be accepted, but must then be closed with
     // `draining`.
@@ -218,6 +227,7 @@ fn new_connections_are_rejected_during_drain() {
         Err(_) => Some(()),
         Ok(mut socket) => socket.read_lines_to_end().iter().any(|l| l.contains("draining")).then_some(()),
     });
+
     other.expect_close("draining");
     assert!(hub.is_running(), "exited before flushing the stalled client's outbox");
     while stalled.next_event().is_some() {}
@@ -245,6 +255,7 @@ fn waiting_requester_receives_closing_event() {
     let mut requester = hub.client(Encoding::Json);
     requester.send("request slow hi");
     provider.event();
+
     hub.terminate();
     let mut lines = Vec::new();
     while let Some(line) = requester.socket().line() {
@@ -259,6 +270,7 @@ fn shutdown_command_and_sigint_exit_cleanly() {
     let mut hub = Hub::start();
     hub.operator().call("shutdown").ok();
     assert_eq!(hub.wait_exit().code(), Some(0));
+
     let mut hub = Hub::start();
     hub.process().signal(Signal::INT);
     assert_eq!(hub.wait_exit().code(), Some(0));
@@ -270,10 +282,12 @@ fn killed_server_restarts_on_same_directory_and_port() {
     let token = hub.token();
     let mut client = hub.client(Encoding::Json);
     client.call("subscribe ops").ok();
+
     let data = tempfile::tempdir().unwrap();
     let original = hub::builder().data_dir(data.path()).start();
     let old_token = original.token();
     let (addr, data_dir) = original.kill();
+
     let restarted = hub::builder().data_dir(&data_dir).listen(addr).start();
     restarted.client(Encoding::Text).call("ping").ok();
     restarted.operator().call("ping").ok();

@@ -72,6 +72,7 @@ fn config_error_reports_file_and_line() {
             assert!(err.contains(hint), "{text:?} should mention {hint:?}: {err}");
         }
     }
+
     let (code, _, err) = run(&["--config", "/nowhere/hub.toml"]);
     assert!(code == Some(2) && err.contains("/nowhere/hub.toml"), "{code:?} {err}");
 }
@@ -90,6 +91,7 @@ fn flag_overrides_env_overrides_file() {
         .env("HUBBUB_MAX_SUBSCRIPTIONS", "12")
         .args(["--name", "of-flag"])
         .start();
+
     assert_eq!(hub.ready()["name"], "of-flag");
     let hello = hub.client(Encoding::Json).call_json(serde_json::json!({"op": "hello"}));
     assert_eq!(hello.json()["limits"]["max_subscriptions"], 12);
@@ -105,6 +107,7 @@ fn check_prints_effective_options_and_sources() {
         out.contains("max-queue") && out.contains("idle-timeout") && out.contains("environment"),
         "{out}"
     );
+
     let (code, out, _) = run(&["check", "--json", "--max-queue", "16MiB"]);
     let json: Value = serde_json::from_str(&out).unwrap();
     assert!(code == Some(0) && json.to_string().contains("max-queue"), "{json}");
@@ -119,6 +122,7 @@ fn non_loopback_listener_requires_insecure_flag() {
         assert_eq!(code, Some(2), "{err}");
         assert!(err.contains("--insecure"), "{err}");
     }
+
     let hub = hub::builder().listen("0.0.0.0:0").args(["--insecure"]).start();
     let port = hub.addr().port();
     let mut client = hubbub_tests::Client::connect(([127, 0, 0, 1], port).into(), Encoding::Text);
@@ -132,6 +136,7 @@ fn port_in_use_is_reported() {
     let (code, _, err) = run(&["--listen", &addr]);
     assert_eq!(code, Some(1), "{err}");
     assert!(err.contains(&addr), "{err}");
+
     let hub = Hub::start();
     let (code, _, err) = run(&["--listen", &hub.addr().to_string()]);
     assert_eq!(code, Some(1), "bound to the port of another hub: {err}");
@@ -172,6 +177,7 @@ fn status_and_shutdown_find_running_server() {
     assert_eq!(hub.wait_exit().code(), Some(0));
     let (code, _, err) = shutdown.join().unwrap();
     assert_eq!(code, Some(0), "{err}");
+
     let data = hub.data_dir().to_str().unwrap();
     for subcommand in ["status", "shutdown"] {
         let (code, out, err) = run(&[subcommand, "--data-dir", data]);
@@ -197,8 +203,10 @@ fn stale_pid_file_is_ignored() {
     let crashed = hub::builder().data_dir(dir.path()).start();
     let dead_pid = crashed.process().0;
     crashed.kill();
+
     let data = dir.path().to_str().unwrap();
     assert_eq!(run(&["status", "--data-dir", data]).0, Some(1), "process {dead_pid} has exited");
+
     // The file is still stale if another process has reused the PID.
     std::fs::write(dir.path().join("hubbubd.pid"), format!("{}\n", std::process::id())).unwrap();
     assert_eq!(run(&["status", "--data-dir", data]).0, Some(1));

@@ -41,12 +41,14 @@ fn schedules_are_listed_and_canceled(encoding: Encoding) {
         eve= error bad-argument: \"first\" is not a schedule id; use schedules to list them
     ";
     play(&hub, encoding, script);
+
     let rows = hub.client(encoding).call("schedules ops.db").rows().to_vec();
     let id = rows[0].split_whitespace().next().unwrap();
     let cancel = format!("cancel {id}");
     assert_eq!(hub.named(encoding, "mallory").call(&cancel).code(), "not-allowed");
     hub.named(encoding, "bob").call(&cancel).ok();
     assert_eq!(hub.named(encoding, "bob").call(&cancel).code(), "bad-argument");
+
     let other = hub.client(encoding).call("schedules other").rows()[0].clone();
     hub.operator().call(&format!("cancel {}", other.split_whitespace().next().unwrap())).ok();
     assert_eq!(hub.client(encoding).call("schedules").rows().len(), 1);
@@ -84,6 +86,7 @@ fn scheduled_headers_and_json_are_preserved() {
     let reply = bob.call_json(command.clone());
     assert!(reply.json()["id"].is_string() && reply.json()["in_memory"].is_null(), "{:?}", reply.json());
     let listed = bob.call("schedules").json()["schedules"][0].clone();
+
     command["at"] = json!("1ms");
     bob.call_json(command).ok();
     let event = bob.event().json;

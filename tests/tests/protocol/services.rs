@@ -61,11 +61,13 @@ fn requests_are_balanced_across_providers(encoding: Encoding) {
     for provider in &mut providers {
         provider.call("serve work").ok();
     }
+
     let mut client = hub.client(Encoding::Json);
     for n in 0..30 {
         client.send(&format!("request work {n}"));
     }
     client.call("ping").ok();
+
     let mut shares = Vec::new();
     for provider in &mut providers {
         let requests = provider.drain_events();
@@ -104,6 +106,7 @@ fn only_assigned_provider_can_respond_once(encoding: Encoding) {
     let mut client = hub.client(encoding);
     client.send("request work please");
     let id = request_id(&provider.event(), "work");
+
     let code = impostor.call(&format!("respond {id} forged")).code();
     assert!(["not-allowed", "bad-argument"].contains(&code), "{code}");
     provider.call(&format!("respond {id} real")).ok();
@@ -119,6 +122,7 @@ fn services_lists_counters_and_descriptions(encoding: Encoding) {
     provider.call("serve work does things").ok();
     let mut client = hub.client(encoding);
     client.call("request reverse abc").ok();
+
     let rows = client.call("services").rows().to_vec();
     let names: Vec<&str> = rows.iter().filter_map(|r| r.split_whitespace().next()).collect();
     let row = |name: &str| {
@@ -157,6 +161,7 @@ fn request_fails_over_to_next_provider(encoding: Encoding) {
     for provider in &mut providers {
         provider.call("serve work").ok();
     }
+
     let mut client = hub.named(encoding, "bob");
     client.send("request work important");
     // Disconnect each provider that receives the request, until only one is left to respond.
@@ -223,6 +228,7 @@ fn provider_can_respond_with_error() {
     let mut client = hub.client(Encoding::Json);
     client.send("request sum x");
     let id = provider.event().get("request_id").clone();
+
     let both = json!({"op": "respond", "request_id": id, "data": 1, "error": "no"});
     assert_eq!(provider.call_json(both).code(), "bad-argument");
     let neither = json!({"op": "respond", "request_id": id});
@@ -230,6 +236,7 @@ fn provider_can_respond_with_error() {
     provider.call_json(json!({"op": "respond", "request_id": id, "error": "x is no number"})).ok();
     let (_, message) = client.reply("request").error();
     assert!(message.contains("x is no number"), "{message}");
+
     let services = client.call("services");
     let sum = services.json()["services"].as_array().unwrap().iter().find(|s| s["name"] == "sum").cloned();
     assert_eq!(sum.unwrap()["errors"], 1);
@@ -246,6 +253,7 @@ fn request_times_out() {
     let (code, message) = timed_out.error();
     assert!(code == "timeout" && message.contains("200"), "{code}: {message}");
     assert!(started.elapsed().as_millis() >= 200);
+
     let id = provider.event().get("request_id").clone();
     let response = provider.call_json(json!({"op": "respond", "request_id": id, "data": "late"}));
     assert_eq!(response.code(), "bad-argument", "the request has expired");
@@ -280,6 +288,7 @@ fn requester_disconnect_cancels_request() {
     let mut client = hub.client(Encoding::Json);
     client.send("request work hi");
     let id = provider.event().get("request_id").clone();
+
     drop(client);
     wait::until("the request to be canceled", || (hub.stat("requests_open") == 0).then_some(()));
     let response = provider.call_json(json!({"op": "respond", "request_id": id, "data": 1}));

@@ -19,6 +19,7 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
         bob= ok published alerts to 0
         ",
     );
+
     let mut operator = hub.client(Encoding::Json);
     operator.call("subscribe $sys.server.disk").ok();
     let ballast = disk.fill();
@@ -44,6 +45,7 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
         bob= ok 1 message
         ",
     );
+
     // Short messages fit until the pages that are in use are full.
     let mut bob = hub.client(Encoding::Json);
     let mut stored = vec!["before".to_owned()];
@@ -56,11 +58,13 @@ fn full_disk_blocks_only_durable_channels_until_freed() {
         stored.push(text);
     };
     assert_eq!(rejection.code(), "storage");
+
     std::fs::remove_file(ballast).unwrap();
     wait::until("a publish to succeed", || {
         hub.client(Encoding::Json).call("publish alerts after").raw_json().get("ok").cloned()
     });
     assert!(operator.event().get("data")["problem"].is_null());
+
     hub.kill();
     let hub = hub::builder().name("alpha").data_dir(dir.path()).start();
     let history = hub.client(Encoding::Json).call("history alerts").json()["messages"].clone();

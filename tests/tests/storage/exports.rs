@@ -24,6 +24,7 @@ fn export_and_import_preserve_durable_message_ids(disk: &Storage) {
     for hub in [&old, &new] {
         hub.client(Encoding::Text).call("create alerts keep=forever").ok();
     }
+
     // The export spans several pages.
     let mut publisher = Program::hubbub(&old, ["pub", "alerts", "-", "--header", "a=b"]);
     publisher.feed((1..=2500).map(|n| format!("message {n}\n")).collect::<String>());
@@ -86,6 +87,7 @@ fn invalid_import_is_rejected_with_line_numbers(disk: &Storage) {
         assert!(failed.failed(code).contains(expected), "{to}: {failed:?}");
     }
     assert_eq!(hub.client(Encoding::Text).call("channels").rows().len(), 0);
+
     let memory_hub = hub::builder().args(["--store=memory", "--cluster-secret=0123456789abcdef"]).start();
     std::fs::write(&file, valid).unwrap();
     let args = ["import".as_ref(), file.as_os_str(), "--data-dir".as_ref(), memory_hub.data_dir().as_os_str()];

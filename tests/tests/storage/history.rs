@@ -105,16 +105,19 @@ fn history_respects_count_and_size_limits(disk: &Storage) {
     let count = |client: &mut hubbub_tests::Client, channel: &str| {
         client.call(&format!("history {channel}")).json()["messages"].as_array().unwrap().len()
     };
+
     for n in 0..30 {
         client.call(&format!("publish small {n}")).ok();
     }
     assert_eq!(count(&mut client, "small"), 10, "per-channel message limit");
+
     let kilobyte = "x".repeat(1000);
     for _ in 0..30 {
         client.call(&format!("publish big {kilobyte}")).ok();
     }
     let retained = count(&mut client, "big");
     assert!((1..5).contains(&retained), "per-channel size limit: {retained} messages of 1000 bytes in 5000 bytes");
+
     for n in 0..20 {
         for _ in 0..4 {
             client.call(&format!("publish many.{n} {kilobyte}")).ok();
@@ -155,10 +158,12 @@ fn subscribe_since_replays_missed_messages(disk: &Storage) {
     bob.call("publish ops 6").ok();
     assert_eq!(eve.event().get("data"), "6");
     assert_eq!(replay(&mut eve, "10m".into()), ["1", "2", "3", "4", "5", "6"]);
+
     let invalid = eve.call_json(json!({"op": "subscribe", "channel": "ops", "since": 3}));
     assert_eq!(invalid.code(), "bad-argument");
     let group = json!({"op": "subscribe", "channel": "ops", "group": "g", "since": "1h"});
     assert_eq!(eve.call_json(group).code(), "bad-argument");
+
     let script = "
         ann> subscribe ops since=1h
         ann< [ops] bob: 1

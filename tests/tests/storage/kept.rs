@@ -184,6 +184,7 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
     let acknowledged: Vec<Acknowledged> = (0..PUBLISHERS).map(|_| Acknowledged::default()).collect();
     let mut next = [0; PUBLISHERS];
     let mut rng = fastrand::Rng::with_seed(1);
+
     for _ in 0..kill_count() {
         let hub = start(disk);
         let count = || acknowledged[0].lock().unwrap().len();
@@ -204,6 +205,7 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
         });
         drop(hub);
     }
+
     let hub = start(disk);
     drop(hub);
     let rows = disk.sql("SELECT id, seq, message FROM history WHERE channel = 'audit.load' ORDER BY place");
@@ -222,6 +224,7 @@ fn acknowledged_messages_survive_repeated_crashes(disk: &Storage) {
         publisher_rows.insert(n, (id.clone(), seq));
         (last_id, last_seq) = (id, seq);
     }
+
     let mut total = 0;
     for (acknowledged, stored) in acknowledged.iter().zip(&stored) {
         for (n, receipt) in acknowledged.lock().unwrap().iter() {

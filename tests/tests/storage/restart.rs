@@ -27,6 +27,7 @@ fn graceful_restart_preserves_channels_and_history(disk: &Storage) {
     }
     hub.terminate();
     assert!(hub.wait_exit().success());
+
     let hub = disk.hub().start();
     let mut eve = hub.client(Encoding::Json);
     let channel = eve.call("channels").json()["channels"][0].clone();
@@ -37,6 +38,7 @@ fn graceful_restart_preserves_channels_and_history(disk: &Storage) {
     let expected: Vec<String> = (1..=150).map(|n| n.to_string()).collect();
     assert_eq!(history_texts(&mut eve, "ops"), expected);
     // Sequence numbers and IDs continue from before the restart.
+
     let last = eve.call("history ops 1").json()["messages"][0].clone();
     let next = eve.call("publish ops next").json().clone();
     assert_eq!(next["seq"], 151);
@@ -53,6 +55,7 @@ fn flushed_history_survives_crash(disk: &Storage) {
         let rows = disk.sql("SELECT count(*) FROM history WHERE channel = 'ops'");
         (rows == ["3"]).then_some(())
     });
+
     hub.kill();
     let hub = disk.hub().start();
     let mut eve = hub.client(Encoding::Json);

@@ -28,6 +28,7 @@ fn failover_preserves_drafts_and_conversations() {
     });
     eve.call("msg bob psst").ok();
     wait_for_sidebar_entry(&bob, 4, "@eve 1!");
+
     bob.type_line("all is well");
     ann.wait_for_text("bob │ all is well");
     bob.type_text("half a sentence");
@@ -36,6 +37,7 @@ fn failover_preserves_drafts_and_conversations() {
     bob.type_text("another half");
     bob.press("alt-2");
     bob.wait_for_input("› half a sentence");
+
     cluster.kill(0);
     bob.wait_for_text("* │ disconnected: ");
     bob.wait_for("another server in the status line", |screen| {
@@ -46,6 +48,7 @@ fn failover_preserves_drafts_and_conversations() {
     bob.wait_for_text("* │ connected to ");
     bob.wait_for_input("› half a sentence");
     wait_for_status(&bob, " · 2 servers");
+
     bob.press("enter");
     ann.wait_for_text("bob │ half a sentence");
     ann.type_line("welcome back");
@@ -75,12 +78,14 @@ fn outage_shows_elapsed_time_and_allows_typing() {
     let bob = ops_terminal(&hub, "bob").start_in_ops();
     wait_for_subscribers(&hub, "ops", 1);
     wait_for_status(&bob, "· connected");
+
     let (addr, _) = hub.kill();
     let seconds = offline_longer_than(&bob, 0);
     bob.wait_for_input("!");
     bob.type_text("typed in the dark");
     bob.wait_for_input("! typed in the dark");
     offline_longer_than(&bob, seconds);
+
     let hub = hub::builder().name("alpha").data_dir(data.path()).listen(addr).start();
     wait_for_status(&bob, "· connected");
     bob.wait_for_text("* │ reconnected to alpha as bob");
@@ -102,6 +107,7 @@ fn missed_messages_are_shown_in_order() {
     let mut eve = text_client(cluster.hub(1), "eve");
     wait::until("bob to subscribe", || eve.call("publish ops one").ok().contains("to 1").then_some(()));
     bob.wait_for_text("eve │ one");
+
     cluster.hub(0).pause();
     for word in ["two", "three", "four"] {
         eve.call(&format!("publish ops {word}")).ok();

@@ -27,6 +27,7 @@ fn user_config_applies_unless_overridden_by_flag() {
     bob.wait_for_input("›");
     bob.press("f1");
     bob.wait_for_text("Ctrl-G  ");
+
     let other = home.path().join("other.toml");
     std::fs::write(&other, "join = ['web']\nrejoin = false").unwrap();
     let args = ["--name", "ann", "--config", other.to_str().unwrap()];
@@ -53,10 +54,12 @@ fn config_errors_are_reported_with_location_before_startup() {
         bob.wait_for(expected, |screen| unwrapped(screen).contains(expected).then_some(()));
     }
     assert_ui_never_started(&bob);
+
     let home = home_with_config("[keys]\nswicher = 'ctrl-g'\n");
     let bob = start_with_home(&hub, &home);
     assert_eq!(bob.exit_code(), 2);
     bob.wait_for("the suggestion", |screen| unwrapped(screen).contains("did you mean switcher?").then_some(()));
+
     let bob = Terminal::start(&hub, &["--config", "nowhere.toml"]);
     assert_eq!(bob.exit_code(), 2);
     bob.wait_for_text("cannot read nowhere.toml: ");
@@ -91,6 +94,7 @@ fn previous_session_is_restored() {
     wait_for_conversation(&bob, "ops");
     bob.type_line("/quit");
     assert_eq!(bob.exit_code(), 0);
+
     let bob = start_with_home(&hub, &home);
     wait_for_conversation(&bob, "ops");
     wait_for_sidebar_entry(&bob, 2, "web");
@@ -99,6 +103,7 @@ fn previous_session_is_restored() {
     bob.press("alt-4");
     wait_for_conversation(&bob, "noise (muted)");
     wait_for_subscribers(&hub, "web", 1);
+
     // A channel passed with `--join` is shown instead of the restored one.
     let bob2 = ops_terminal(&hub, "bob2").args(["--join", "dev"]).home(home.path()).start();
     wait_for_conversation(&bob2, "dev");
@@ -121,6 +126,7 @@ fn anonymous_direct_messages_appear_in_next_session() {
     bob.press("ctrl-u");
     bob.type_line("/quit");
     assert_eq!(bob.exit_code(), 0);
+
     let bob = start_with_home(&hub, &home);
     wait_for_conversation(&bob, "(anonymous)");
     bob.wait_for_text("│ backup 1 done");
@@ -135,12 +141,14 @@ fn rejoin_can_be_disabled_and_corrupt_state_is_ignored() {
     assert_eq!(bob.exit_code(), 0);
     let state = home.path().join("state/hubbub/terminal.json");
     assert!(std::fs::read_to_string(&state).unwrap().contains("\"ops\""));
+
     let bob = start_with_home(&hub, &home);
     wait_for_conversation(&bob, "(hub)");
     bob.wait_for_text("/help lists the commands");
     bob.wait_until_absent("2 ops");
     bob.type_line("/quit");
     assert_eq!(bob.exit_code(), 0);
+
     std::fs::write(&state, "{\"servers\": [{\u{1b}[2J").unwrap();
     let bob = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
     bob.type_line("hello");

@@ -63,6 +63,7 @@ pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame
     terminal.wait_for_text("hello");
     terminal.type_text(DRAFT);
     terminal.wait_for_text(DRAFT);
+
     let title = terminal.title();
     let mut checked = 0;
     for (number, (name, text)) in attacks().into_iter().enumerate() {
@@ -84,11 +85,13 @@ pub fn assert_attacks_are_harmless(hub: &Hub, terminal: &Terminal, frame: &Frame
             let defect = terminal.with_screen(|screen| find_defect(screen, frame));
             panic!("{name}: {}\n{}", defect.unwrap_or_default(), terminal.framed());
         }
+
         assert_eq!(terminal.bells(), 0, "{name} rang the bell");
         assert_eq!(terminal.clipboard(), None, "{name} wrote to the clipboard");
         let current_title = terminal.title();
         assert!(current_title == title || !current_title.contains("owned"), "{name} set the title to {current_title:?}");
         assert!(!current_title.chars().any(char::is_control), "{name} set the title to {current_title:?}");
+
         let bytes = terminal.raw_output();
         // The last escape sequence may be incomplete, so it is scanned in the next round.
         let end = bytes.iter().rposition(|byte| *byte == b'\x1b').unwrap_or(0).max(checked);
@@ -149,6 +152,7 @@ fn flood_loses_no_keystrokes() {
     let mut eve = hub.named(Encoding::Json, "eve");
     eve.call("publish ops the first of many").ok();
     bob.wait_for_text("eve │ the first of many");
+
     let text = "nothing of this is lost in the flood";
     let mut letters = text.chars();
     for n in 0..FLOOD {
@@ -160,6 +164,7 @@ fn flood_loses_no_keystrokes() {
         }
     }
     bob.type_text(letters.as_str());
+
     bob.wait_for_input(&format!("› {text}"));
     bob.wait_for_text(&format!("eve │ message number {}", FLOOD - 1));
     bob.wait_for_text("messages skipped, press End");

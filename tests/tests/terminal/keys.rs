@@ -19,6 +19,7 @@ fn tab_completes_commands_channels_names_and_services() {
     let mut eve = text_client(&hub, "eve");
     eve.call("subscribe ops dev.web dev.db").ok();
     eve.call("name mallory").ok();
+
     bob.type_text("/who");
     bob.press("tab");
     bob.wait_for_input("› /who");
@@ -33,6 +34,7 @@ fn tab_completes_commands_channels_names_and_services() {
     bob.wait_for_input("› /who");
     bob.wait_until_absent("list a channel's");
     bob.press("ctrl-u");
+
     bob.type_text("/join dev.");
     bob.press("tab");
     bob.wait_for("both channels", |screen| {
@@ -46,6 +48,7 @@ fn tab_completes_commands_channels_names_and_services() {
     bob.press("enter");
     bob.press("enter");
     wait_for_conversation(&bob, "dev.web");
+
     bob.type_text("/whois mal");
     bob.press("tab");
     bob.wait_for_input("› /whois mallory");
@@ -53,10 +56,12 @@ fn tab_completes_commands_channels_names_and_services() {
     bob.press("enter");
     bob.press("enter");
     bob.wait_for_text("name: mallory");
+
     bob.type_text("/call fib");
     bob.press("tab");
     bob.wait_for_input("› /call fibonacci");
     bob.press("ctrl-u");
+
     eve.call("publish dev.web hi").ok();
     bob.wait_for_text("mallory │ hi");
     bob.type_text("mal");
@@ -76,6 +81,7 @@ fn input_history_persists_without_secrets() {
     wait_for_status(&bob, " robert@");
     bob.type_line("/quit");
     assert_eq!(bob.exit_code(), 0);
+
     let saved = std::fs::read_to_string(home.path().join("state/hubbub/history")).unwrap();
     assert_eq!(saved, "the first line\n/nick robert\n/quit\n");
     let bob = ops_terminal(&hub, "bob").home(home.path()).start_in_ops();
@@ -92,6 +98,7 @@ fn input_history_persists_without_secrets() {
         bob.press(key);
         bob.wait_for_input(expected);
     }
+
     bob.press("ctrl-r");
     bob.wait_for_text("history: ");
     bob.type_text("first");
@@ -122,11 +129,13 @@ fn conversations_switch_by_number_arrow_search_and_click() {
         wait_for_conversation(&bob, expected);
     }
     bob.wait_for_input("› a draft");
+
     bob.press("ctrl-k");
     bob.wait_for_text("go to:");
     bob.type_text("op");
     bob.press("enter");
     wait_for_conversation(&bob, "ops");
+
     let row = bob.row_of("3 dev");
     bob.click(row, 4);
     wait_for_conversation(&bob, "dev");
@@ -147,6 +156,7 @@ fn scrollback_responds_to_keys_and_mouse_wheel() {
     bob.press("page-down");
     bob.wait_for_text("line number 99");
     bob.wait_until_absent("press End");
+
     bob.scroll(Button::WheelUp, 5, 40);
     bob.wait_for_text("3 newer messages, press End");
     // A new message does not move the viewport.
@@ -154,6 +164,7 @@ fn scrollback_responds_to_keys_and_mouse_wheel() {
     bob.wait_for_text("4 newer messages, press End");
     bob.scroll(Button::WheelDown, 5, 40);
     bob.wait_for_text("1 newer message, press End");
+
     bob.press("ctrl-home");
     bob.wait_for_text("line number 0");
     bob.press("ctrl-end");
@@ -240,6 +251,7 @@ fn only_long_paste_requires_confirmation() {
     bob.wait_for_text("three");
     bob.press("enter");
     assert_eq!(eve.event().get("data"), "one\ntwo\nthree");
+
     let many = (0..20).map(|n| format!("line {n}")).collect::<Vec<_>>().join("\n");
     bob.paste(&many);
     bob.wait_for_text("line 19");
@@ -294,6 +306,7 @@ fn keys_toggle_sidebars_and_mute_conversation() {
     bob.press("alt-b");
     bob.wait_for_text("│ 1 member");
     wait_for_sidebar_entry(&bob, 2, "ops");
+
     bob.press("alt-m");
     wait_for_status(&bob, "muted ops");
     bob.wait_for_text(" ops (muted)");
@@ -332,11 +345,13 @@ fn ctrl_z_suspends_and_fg_resumes() {
     wait_for_conversation(&shell, "ops");
     shell.type_text("a draft");
     shell.wait_for_input("› a draft");
+
     shell.press("ctrl-z");
     shell.wait_for_text("in the shell again");
     shell.assert_restored();
     let stopped = child_of(shell.pid());
     assert_eq!(state_of(stopped), "T");
+
     shell.type_line("meanwhile");
     wait::until("the shell to read the line", || {
         String::from_utf8_lossy(&shell.raw_output()).contains("read meanwhile").then_some(())
@@ -344,6 +359,7 @@ fn ctrl_z_suspends_and_fg_resumes() {
     wait_for_conversation(&shell, "ops");
     shell.wait_for_input("› a draft");
     assert!(shell.modes().alternate_screen && !shell.local_flags().contains("ICANON"));
+
     hubbub_tests::process::Process(stopped).signal(Signal::TERM);
     shell.wait_for_text("ended with ");
     assert_eq!(shell.exit_code(), 0);
@@ -373,6 +389,7 @@ fn typeahead_is_not_lost() {
     for n in 0..60 {
         assert_eq!(eve.event().get("data"), line(n).as_str());
     }
+
     // Input during a resize is not lost either.
     for n in 0..20 {
         bob.resize(24, 100 - n);

@@ -18,6 +18,7 @@ fn sample_conversation(hub: &Hub) -> Terminal {
     }
     let [ann, eve, kenji] = &mut clients;
     ann.call("topic ops Release 4.2 goes out today").ok();
+
     let joins = ["--join", "dev", "--join", "noise"];
     let bob = ops_terminal(hub, "bob").args(joins).size(24, 80).start();
     wait_for_conversation(&bob, "noise");
@@ -29,6 +30,7 @@ fn sample_conversation(hub: &Hub) -> Terminal {
     wait_for_conversation(&bob, "ops");
     wait_for_subscribers(hub, "ops", 4);
     wait_for_header(&bob, "Release 4.2");
+
     publish(ann, json!("good morning"));
     publish(kenji, json!("おはようございます、リリースの準備ができました。"));
     let long = "a sentence that is longer than a line of most screens, so that it goes on in the next one";
@@ -41,6 +43,7 @@ fn sample_conversation(hub: &Hub) -> Terminal {
     bob.wait_for_text("cba");
     publish(ann, json!("two lines\nin one message"));
     bob.wait_for_text("in one message");
+
     for channel in ["dev", "noise", "noise"] {
         eve.call(&format!("publish {channel} hello")).ok();
     }
@@ -86,6 +89,7 @@ fn overlays_match_snapshots() {
         wait_for_status(&bob, " ms · connected");
         bob.wait_for_input("› half a sentence");
     }
+
     bob.press("ctrl-u");
     bob.type_text("/s");
     bob.press("tab");
@@ -107,6 +111,7 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
         eve.call(&format!("publish ops line {n} {}", "and more of it ".repeat(n % 11))).ok();
     }
     bob.wait_for_text("line 59");
+
     bob.type_text("a draft that is longer than what a small screen has room for in one of its lines");
     for _ in 0..20 {
     bob.press("left");
@@ -118,6 +123,7 @@ fn resize_preserves_draft_cursor_and_scroll_position() {
     bob.wait_for_text("newer messages, press End");
     wait_for_status(&bob, " ms · connected");
     bob.wait_for_text("1 member");
+
     let snapshot = |screen: &vt100::Screen| {
         // Skip the status line, which changes independently.
         let lines: Vec<String> = (0..24).filter(|row| *row != 22).map(|row| row_text(screen, row)).collect();
@@ -169,6 +175,7 @@ fn name_colors_are_consistent_and_can_be_disabled() {
     publish(&mut eve, json!("hello all"));
     publish(&mut ann, json!("hello bob, and dan, and liz, and pat"));
     publish(&mut ann, json!({"number": 7, "text": "x", "yes": true}));
+
     for terminal in [&bob, &dan, &light, &plain] {
         terminal.wait_for_text("number");
     }
@@ -180,6 +187,7 @@ fn name_colors_are_consistent_and_can_be_disabled() {
     }
     assert_ne!(sender_color(&bob, "eve", "hello all"), sender_color(&bob, "ann", "hello bob"));
     assert!(!colors(&bob).is_empty());
+
     for key in ["f1", "escape", "ctrl-k"] {
         plain.press(key);
         plain.wait_until_idle(std::time::Duration::from_millis(50));
@@ -196,6 +204,7 @@ fn documentation_screenshot_is_current() {
         client.call("subscribe ops").ok();
     }
     ann.call("topic ops Release 4.2 goes out today; on call: carol").ok();
+
     let bob = ops_terminal(&hub, "bob").args(["--join", "dev", "--join", "alerts"]).start();
     wait_for_conversation(&bob, "alerts");
     bob.type_line("/mute");
@@ -205,6 +214,7 @@ fn documentation_screenshot_is_current() {
     bob.press("alt-2");
     wait_for_conversation(&bob, "ops");
     wait_for_header(&bob, "Release 4.2");
+
     publish(ann, json!("4.2 is tagged, the build is running"));
     publish(build, json!({"build": 512, "branch": "release-4.2", "passed": true, "tests": 4031, "took_s": 81.4}));
     publish(carol, json!("staging has run it for an hour, and the error rate is where it was. Go ahead"));
@@ -215,6 +225,7 @@ fn documentation_screenshot_is_current() {
     publish(ann, json!("bob: p99 on eu-1 fell by a quarter, nice"));
     publish(carol, json!("/me prepares the announcement"));
     bob.wait_for_text("announcement");
+
     for (channel, text) in [("dev", "who reviews 1187?"), ("dev", "I do"), ("alerts", "disk 81 %")] {
         carol.call(&format!("publish {channel} {text}")).ok();
     }
@@ -244,6 +255,7 @@ fn check_screenshot(document: &str) {
         }
         screen = screen.replacen("hh:mm", &format!("14:{:02}", minute * 3 / 2), 1);
     }
+
     let path = root.join("..").join(document);
     let text = std::fs::read_to_string(&path).unwrap();
     let (before, rest) = text.split_once(START).unwrap_or_else(|| panic!("{document} has no {START}"));
@@ -252,6 +264,7 @@ fn check_screenshot(document: &str) {
     if actual == expected {
         return;
     }
+
     let update = std::env::var_os("UPDATE_SCREENS").is_some_and(|value| value != "0");
     assert!(update, "{document} has an outdated screenshot; run with UPDATE_SCREENS=1 to update it:\n{expected}");
     std::fs::write(&path, format!("{before}{START}{expected}{END}{after}")).unwrap();

@@ -83,12 +83,14 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
     eve.call("publish ops bob, this is seen").ok();
     bob.wait_for_text("this is seen");
     assert_eq!(bob.bells(), 0);
+
     // Report a loss of focus, then publish until the UI has processed it.
     bob.send(b"\x1b[O");
     wait::until("the bell", || {
         eve.call("publish ops bob, is this seen?").ok();
         (bob.bells() > 0).then_some(())
     });
+
     bob.send(b"\x1b[I");
     bob.type_text("y");
     bob.wait_for_input("› xy");
@@ -96,6 +98,7 @@ fn bell_rings_when_unfocused_but_not_when_muted() {
     eve.call("publish ops bob, now?").ok();
     bob.wait_for_text("bob, now?");
     assert_eq!(bob.bells(), bells_before);
+
     bob.press("alt-3");
     wait_for_conversation(&bob, "dev");
     bob.press("alt-m");

@@ -13,6 +13,7 @@ fn users_and_script_chat_in_channel() {
     wait_for_conversation(&ann, "ops");
     let mut build = text_client(&hub, "build");
     build.call("subscribe ops").ok();
+
     bob.type_line("is anybody here?");
     for terminal in [&ann, &bob] {
         terminal.wait_for_text("bob │ is anybody here?");
@@ -29,10 +30,12 @@ fn users_and_script_chat_in_channel() {
                 .wait_for(name, |screen| screen.rows(83, 17).any(|row| row.trim_end() == name).then_some(()));
         }
     }
+
     ann.type_line("/me sighs");
     bob.wait_for_text("* │ ann sighs");
     bob.type_line("//etc/passwd is a path");
     ann.wait_for_text("bob │ /etc/passwd is a path");
+
     bob.type_line("/part");
     wait_for_conversation(&bob, "(hub)");
     bob.wait_until_absent("2 ops");
@@ -52,11 +55,13 @@ fn direct_messages_open_conversations() {
     ann.wait_for_text("sent to bob");
     wait_for_sidebar_entry(&bob, 4, "@ann 1!");
     wait_for_sidebar_entry(&ann, 3, "@bob");
+
     ann.type_line("/query bob");
     wait_for_conversation(&ann, "bob");
     ann.wait_for_text("ann │ psst");
     ann.type_line("are you there?");
     wait_for_sidebar_entry(&bob, 4, "@ann 2!");
+
     bob.press("alt-a");
     wait_for_conversation(&bob, "build");
     bob.wait_for_text("build │ disk is full");
@@ -70,6 +75,7 @@ fn direct_messages_open_conversations() {
     wait_for_status(&bob, "no unread messages");
     bob.type_line("/msg build I know");
     assert_eq!(build.line(), "<bob> I know");
+
     bob.type_line("/query nobody-there hello?");
     wait_for_conversation(&bob, "nobody-there");
     bob.wait_for_text("! │ no-such-client");
@@ -91,12 +97,14 @@ fn name_and_topic_changes_reach_other_users() {
     ann.wait_for("the new name in the member list", |screen| {
         screen.rows(83, 17).any(|row| row.trim_end() == "│ robert").then_some(())
     });
+
     ann.type_line("/topic ops deploys on Friday");
     for terminal in [&ann, &bob] {
         wait_for_header(terminal, " ops deploys on Friday");
     }
     bob.type_line("/topic");
     bob.wait_for_text("topic of ops: deploys on Friday (set by ann)");
+
     // A name that is in use is rejected, and the current name stays.
     let Some(_eve) = hub.remote_client(Encoding::Text, "eve") else { return };
     bob.type_line("/nick eve");
@@ -166,10 +174,12 @@ fn command_replies_appear_in_current_conversation() {
         bob.wait_for_text(expected);
         bob.wait_for_input("›");
     }
+
     bob.type_line("/help");
     bob.wait_for_text("keys: show the key bindings");
     bob.type_line("/help join");
     bob.wait_for_text("subscribe");
+
     bob.type_line("/call upper some words");
     let request = upper.event();
     let id = request.get("request_id").as_str().expect("a request has an ID").to_owned();

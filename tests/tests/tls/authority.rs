@@ -37,6 +37,7 @@ impl Authority {
         let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         customize(&mut params);
+
         let key = KeyPair::generate().unwrap();
         let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let paths = (self.dir.join(format!("{name}-cert.pem")), self.dir.join(format!("{name}-key.pem")));

@@ -30,10 +30,12 @@ fn terminal_prompts_for_fingerprint_until_accepted() {
     terminal.wait_for_text(&fingerprint(&hub));
     terminal.type_line("no");
     terminal.wait_for_text("was not accepted");
+
     let terminal = start();
     terminal.wait_for_text("Trust this certificate? (yes/no)");
     terminal.type_line("yes");
     terminal.wait_for_text("pong from");
+
     let terminal = start();
     terminal.wait_for_text("pong from");
     terminal.wait_until_absent("Trust this certificate?");

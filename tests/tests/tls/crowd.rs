@@ -128,6 +128,7 @@ fn unfinished_handshakes_are_cheap() {
             socket
         })
         .collect();
+
     wait::until("all connections to be accepted", || (hub.stat("clients") >= CONNECTIONS as u64).then_some(()));
     let per_connection = hub.process().rss().saturating_sub(before) / CONNECTIONS as u64;
     assert!(per_connection < 64 << 10, "each connection uses {per_connection} bytes");
@@ -154,6 +155,7 @@ fn malformed_handshakes_are_rejected() {
         // An alert, or nothing if the connection was reset.
         assert!(response.is_empty() || response[0] == 0x15, "{response:?}");
     }
+
     // A client that closes in the middle of the handshake.
     let mut socket = hub.socket();
     socket.send(&hello[..100]);

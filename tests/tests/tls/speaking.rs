@@ -15,13 +15,16 @@ fn every_encoding_works_over_tls() {
         response.starts_with("ok pong\n") && response.contains("ok published ops") && response.ends_with("ok bye\n"),
         "{response}"
     );
+
     let json = exchange_text(&hub, "{\"op\":\"ping\",\"id\":7}\n{\"op\":\"close\",\"id\":8}\n");
     assert!(json.contains("\"re\":7") && json.contains("\"re\":8"), "{json}");
+
     let frames = [frame(br#"{"op":"ping","id":7}"#), frame(br#"{"op":"close","id":8}"#)].concat();
     let framed = exchange(hub.addr(), session(&self_signed_certificate(&hub), None), &frames);
     assert_eq!(framed[..3], [0, 0, 0]);
     let framed = String::from_utf8_lossy(&framed);
     assert!(framed.contains("\"re\":7") && framed.contains("\"re\":8"), "{framed}");
+
     let http = exchange_text(&hub, "GET /v1/health HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     assert!(http.starts_with("HTTP/1.1 200 ") && http.ends_with("{\"healthy\":true}\n"), "{http}");
 }
@@ -50,6 +53,7 @@ fn plaintext_and_tls_clients_share_port() {
     plain.call("subscribe ops").ok();
     exchange_text(&hub, "publish ops from an encrypted one\nclose\n");
     assert!(plain.event().line.ends_with("from an encrypted one"));
+
     // Long enough to span several TLS records in each direction.
     let long = "x".repeat(60_000);
     let response = exchange_text(&hub, &format!("subscribe ops\npublish ops {long}\nclose\n"));
@@ -100,6 +104,7 @@ fn required_tls_applies_only_to_remote_clients() {
     let response = plain.read_lines_to_end();
     let suggestion = format!("hubbub --server tls://{addr}");
     assert!(response.len() == 1 && response[0].contains("not-allowed") && response[0].contains(&suggestion), "{response:?}");
+
     let encrypted = exchange(addr, session(&self_signed_certificate(&hub), None), b"ping\nclose\n");
     assert!(encrypted.starts_with(b"ok pong\n"));
     let mut loopback = Socket::connect(SocketAddr::from(([127, 0, 0, 1], addr.port())));

@@ -147,6 +147,7 @@ pub async fn account(globals: &Globals, command: AccountCommand) -> Result<(), F
 
 async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
     let client = globals.connect_as_admin().await?;
+
     // Check for predictable errors before prompting for a password.
     let existing: AccessReply = client.command("access", ()).await?;
     if !args.admin && existing.accounts.is_empty() {
@@ -158,6 +159,7 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
         let name = escape_text(&args.account);
         return Err(Failure::usage(format!("account {name} already exists; see hubbub account change")));
     }
+
     let qualifier = format!("for {}", escape_text(&args.account));
     let password = if args.no_password { None } else { Some(secret::read_new_password(&qualifier)?) };
     let params = command_params([
@@ -169,6 +171,7 @@ async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
     ]);
     let message = format!("added {}\n", escape_text(&args.account));
     globals.run_command_on(client, "account", params, |_: &Value, out| out.text(&message)).await?;
+
     if !args.admin && args.can.is_empty() {
         print_notice(&format!(
             "{0} has only the permissions granted to everyone; to grant more: hubbub allow {0} '>' read-write",
@@ -182,6 +185,7 @@ async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
     if !(args.admin || args.user || args.password) && args.can.is_empty() {
         return Err(Failure::usage("nothing to change: pass --admin, --user, --password or --can"));
     }
+
     let qualifier = format!("for {}", escape_text(&args.account));
     let password = if args.password { Some(secret::read_new_password(&qualifier)?) } else { None };
     let role = if args.admin { Some("admin") } else { args.user.then_some("user") };
@@ -289,6 +293,7 @@ pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failu
         TokenCommand::List { account } => return rights::list_tokens(globals, account.as_deref()).await,
         TokenCommand::Create(args) => args,
     };
+
     let params = command_params([
         ("action", Some("create".into())),
         ("of", Some(args.account)),

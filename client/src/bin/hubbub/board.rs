@@ -61,6 +61,7 @@ impl Progress {
         if elapsed < Self::INITIAL_DELAY || self.last_drawn.is_some_and(|last| now - last < REFRESH_INTERVAL) {
             return;
         }
+
         let rate = messages as f64 / elapsed.as_secs_f64();
         let bar = fraction.map(|fraction| bar(fraction) + "  ").unwrap_or_default();
         self.status.draw(&[format!("{bar}{messages} messages, {rate:.0}/s")]);

@@ -242,6 +242,7 @@ fn help_template() -> String {
             commands.push_str(&format!("  {names:<16}  {about}\n"));
         }
     }
+
     format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{commands}\n{heading}Options:{heading:#}\n\
          {{options}}{{after-help}}"
@@ -270,6 +271,7 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
     if cli.terminal.plain {
         return Err(Failure::usage("--plain cannot be used with a subcommand"));
     }
+
     match command {
         Command::Pub(args) => publish::run(globals, *args).await,
         Command::Sub(args) => subscribe::run(globals, args).await,
@@ -341,6 +343,7 @@ fn parse_from(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Re
     fn disable_help_on_error(command: clap::Command) -> clap::Command {
         command.arg_required_else_help(false).mut_subcommands(disable_help_on_error)
     }
+
     let matches = disable_help_on_error(Cli::command()).try_get_matches_from(args)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     if matches.value_source("server") == Some(ValueSource::DefaultValue) {

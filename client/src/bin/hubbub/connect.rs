@@ -123,6 +123,7 @@ impl Globals {
             // `drain` and `stats` must reach the specified one.
             .follow_redirects(on_disconnect == OnDisconnect::Reconnect)
             .fingerprint_verifier(move |addr, fingerprint| known::is_trusted(addr, fingerprint, pinned));
+
         if let Some(name) = &self.name {
             options = options.name(name);
         }
@@ -140,6 +141,7 @@ impl Globals {
         if let Some(token) = self.login_token()? {
             options = options.token(token);
         }
+
         let globals = self.clone();
         Ok(options.fallback_token(move |local, peer| {
             // `--data-dir` applies only to servers on this machine.
@@ -165,12 +167,14 @@ impl Globals {
     /// Appends a hint to a permission error. Returns other failures unchanged.
     pub fn add_permission_hint(&self, mut failure: Failure) -> Failure {
         let Some(message) = failure.message.strip_prefix("not-allowed: ") else { return failure };
+
         let default = logins::default_server();
         let server = if self.server == default.as_deref().unwrap_or(DEFAULT_CLIENT_ADDR) {
             String::new()
         } else {
             format!(" {}", self.server)
         };
+
         let hint = match &self.token {
             Some(_) if message.contains("that token") => "the token was set by --token or HUBBUB_TOKEN".to_owned(),
             None if message.contains("that token") => {
@@ -185,6 +189,7 @@ impl Globals {
             _ if message.starts_with("permission denied") => "run hubbub access to see your permissions".to_owned(),
             _ => return failure,
         };
+
         failure.message += &format!("\n{}", escape_text(&hint));
         failure
     }
@@ -260,6 +265,7 @@ impl Globals {
             },
             reply => reply?,
         };
+
         let mut out = Output::new();
         if self.json {
             out.json(&reply)?;
@@ -267,6 +273,7 @@ impl Globals {
             print(&parse_reply(&reply)?, &mut out)?;
         }
         out.flush()?;
+
         // The command succeeded, so an error while closing is irrelevant.
         let _ = client.close().await;
         Ok(())

@@ -77,11 +77,13 @@ pub async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
             command.env(key, value);
         }
     }
+
     let mut command = Command::from(command);
     command.stdin(Stdio::piped());
     let output = || if run.capture_limit.is_some() { Stdio::piped() } else { Stdio::inherit() };
     command.stdout(output()).stderr(output());
     let mut child = command.spawn().map_err(ExecError::Io)?;
+
     let guard = KillGuard::new(&child);
     let work = Box::pin(communicate(&mut child, &run.input, run.capture_limit));
     let result = match run.timeout {

@@ -226,6 +226,7 @@ pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure
             "this welcome message applies only to this connection; use --scope server for the server's",
         );
     }
+
     globals
         .run_command_on(client, "welcome", params, |reply: &TextReply, out| match reply.text.as_str() {
             "" => out.text(&format!("{}\n", out.style.dim("no welcome is set"))),

@@ -38,6 +38,7 @@ fn save(addr: &str, fingerprint: Fingerprint) {
     let mut lines = read_lines();
     lines.retain(|line| !is_entry_for(line, addr));
     lines.extend([format!("{addr} {fingerprint}"), String::new()]);
+
     let written = path.parent().map_or(Ok(()), create_private_dir);
     if let Err(error) = written.and_then(|()| replace_synced(&path, lines.join("\n").as_bytes())) {
         crate::output::print_notice(&format!(
@@ -69,12 +70,14 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
     let addr = escape_text(addr);
     let scheme = if servers.contains("https://") { "https" } else { "tls" };
     let command = format!("hubbub --server {scheme}://{addr} --fingerprint {fingerprint} ping --count 1");
+
     if let Some(previous) = find(&addr) {
         let message = format!(
             "THE CERTIFICATE OF {addr} HAS CHANGED. The connection may have been intercepted.\nPrevious fingerprint: {previous}\nCurrent fingerprint:  {fingerprint}\nIf the certificate was replaced on purpose, accept it with\n  {command}"
         );
         return Err(Failure::new(Exit::NoConnection, message));
     }
+
     // A proxy presents its own certificate, which `hubbubd status` cannot show.
     let verify_hint = if scheme == "https" {
         "To verify it, run `hubbubd status` on the server, or check the proxy's certificate if there is a proxy."
@@ -89,6 +92,7 @@ pub fn prompt_for_trust(error: &Error, servers: &str) -> Result<bool, Failure> {
         );
         return Err(Failure::new(Exit::NoConnection, message));
     }
+
     let mut answer = String::new();
     eprint!(
         "This is your first connection to {addr}. Its certificate fingerprint is\n  {fingerprint}\n{verify_hint}\n{ca_hint}\nTrust this certificate? (yes/no) "

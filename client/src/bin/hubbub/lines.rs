@@ -48,6 +48,7 @@ fn read_lines(mut input: impl Read, sender: &Sender<LineBatch>) {
             Ok(lines) => (lines, None),
             Err(failure) => (std::mem::take(&mut splitter.lines), Some(failure)),
         };
+
         if !lines.is_empty() && sender.send_blocking(Ok(lines)).is_err() {
             return;
         }

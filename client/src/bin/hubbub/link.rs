@@ -65,6 +65,7 @@ impl RetryingConnection {
             if known::prompt_for_trust(&error, &globals.server)? {
                 continue;
             }
+
             let is_transient = match &error {
                 Error::Connect { .. } | Error::Timeout { .. } => true,
                 Error::Rejected(error) => error.code == Code::Draining,
@@ -75,6 +76,7 @@ impl RetryingConnection {
                 status.clear();
                 return Err(failure);
             }
+
             let message = format!("waiting for a hub: {}", failure.message);
             if !is_reported && !std::io::stderr().is_terminal() && started.elapsed() >= NOTICE_DELAY {
                 print_notice(&message);
@@ -103,6 +105,7 @@ impl RetryingConnection {
                 None => break work.await,
             }
         };
+
         self.status.clear();
         match (result, &self.disconnect_reason) {
             (Err(Error::Timeout { .. }), Some(reason)) => {

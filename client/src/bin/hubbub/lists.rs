@@ -67,6 +67,7 @@ pub async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure
             params.insert(key.to_owned(), value);
         }
     }
+
     globals
         .run_command("clients", params, |list: &ClientsReply, out| {
             // Truncation is expected with an explicit limit, so do not warn about it.
@@ -303,6 +304,7 @@ pub async fn history(globals: &Globals, args: HistoryArgs) -> Result<(), Failure
     if let Some(since) = args.since {
         params.insert("since".into(), json!(since));
     }
+
     let format = globals.output_format(args.raw);
     let client = globals.connect(OnDisconnect::Exit).await?;
     globals

@@ -54,6 +54,7 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
             "cannot save the operator token, which changes whenever the server starts; create an account with hubbub account add NAME --admin";
         return Err(Failure::usage(message));
     };
+
     let from_password = !args.with_token;
     let saved = match &previous {
         // Replacing an equivalent login would revoke the tokens that were created with it.
@@ -65,10 +66,12 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
         _ => SavedLogin { token: create_machine_token(&globals, &client, &account).await?, account, from_password },
     };
     logins::save(&globals.addresses(None).join(","), Some(&saved))?;
+
     let mut out = Output::new();
     out.text(&format!("logged in to {} as {}\n", escape_text(&client.server_info().server), escape_text(&saved.account)))?;
     out.flush()?;
     let _ = client.close().await;
+
     // Revoking the token that was given would revoke the new one, which is derived from it.
     if let Some(previous) =
         previous.filter(|previous| *previous != saved && Some(&previous.token) != globals.token.as_ref())
@@ -76,6 +79,7 @@ pub async fn login(globals: &Globals, args: LoginArgs) -> Result<(), Failure> {
         // The previous token is no longer needed, and may already be invalid.
         let _ = revoke_token(&globals, &previous).await;
     }
+
     if has_server_arg {
         logins::set_default_server(Some(&globals.server))?;
         print_notice(&match std::env::var("HUBBUB_SERVER") {
@@ -152,6 +156,7 @@ pub async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> 
     let Some(login) = logins::find(&addresses)? else {
         return Err(Failure::usage(format!("not logged in to {}", escape_text(&addresses))));
     };
+
     let revoked = revoke_token(&globals, &login).await;
     logins::save(&addresses, None)?;
     if logins::default_server()
@@ -159,6 +164,7 @@ pub async fn logout(globals: &Globals, args: LogoutArgs) -> Result<(), Failure> 
     {
         logins::set_default_server(None)?;
     }
+
     let mut out = Output::new();
     out.text(&format!("{} is logged out\n", escape_text(&login.account)))?;
     out.flush()?;

@@ -76,6 +76,7 @@ fn update(dir: &Path, servers: &str, login: Option<&SavedLogin>) -> io::Result<(
     // The lock prevents concurrent updates from overwriting each other.
     let lock = open_private(&dir.join("logins.lock"))?;
     flock(&lock, FlockOperation::LockExclusive)?;
+
     let mut logins = read(dir)?;
     for server in servers.split(',') {
         if let Some(login) = login {

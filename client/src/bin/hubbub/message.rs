@@ -30,9 +30,11 @@ pub struct MsgArgs {
 pub async fn msg(globals: &Globals, args: MsgArgs) -> Result<(), Failure> {
     let text = text_or_stdin(&args.text)?;
     let data = parse_payload(&text, globals.json).map_err(|e| invalid_json("the message", &e))?;
+
     let mut connection = RetryingConnection::open(globals).await?;
     let client = connection.client.clone();
     let reply = connection.drive(client.send_direct(&args.to, data)).await?;
+
     let mut out = Output::new();
     if globals.json {
         out.text(&format!("{}\n", serde_json::json!(reply)))?;
@@ -75,10 +77,12 @@ pub async fn request(globals: &Globals, args: RequestArgs) -> Result<(), Failure
     // Default to `null`, so that `hubbub request time --json` works.
     let text = if globals.json && args.text.is_empty() { "null".to_owned() } else { text };
     let data = parse_payload(&text, globals.json).map_err(|e| invalid_json("the request", &e))?;
+
     let mut connection = RetryingConnection::open(globals).await?;
     let client = connection.client.clone();
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let response = connection.drive(client.request_timeout(&args.service, data, timeout)).await?;
+
     let mut out = Output::new();
     out.payload(&response, globals.output_format(args.raw))?;
     out.flush()?;

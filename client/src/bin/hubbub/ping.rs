@@ -39,6 +39,7 @@ impl PingArgs {
             let start = Instant::now();
             let (responder, mut line) = ping().await?;
             let time = start.elapsed();
+
             if json {
                 line["n"] = n.into();
                 line["rtt_us"] = (time.as_micros() as u64).into();
@@ -53,6 +54,7 @@ impl PingArgs {
                 Timer::after(self.interval).await;
             }
         }
+
         if !json && times.len() > 1 {
             out.text(&out.style.dim(&summary(times)))?;
             out.text("\n")?;

@@ -168,6 +168,7 @@ pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
     if expand && (args.text.is_empty() || args.text == ["-"]) {
         return Err(Failure::usage("--template requires TEXT and cannot be used with standard input"));
     }
+
     if args.text == ["-"] {
         if args.file.is_some() {
             return Err(Failure::usage("--file cannot be used when publishing lines from standard input"));
@@ -182,6 +183,7 @@ pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
         }
         return publish_lines(globals, &args).await;
     }
+
     let text = match (args.text.as_slice(), &args.file) {
         ([], None) => read_stdin_message()?,
         ([], Some(path)) if globals.json => serde_json::json!(file_name(&args, path)).to_string(),
@@ -274,12 +276,14 @@ async fn send(
         );
         return schedules::schedule(globals, request, args.quiet).await;
     }
+
     let mut publisher = Publisher::new(globals, args, RetryingConnection::open(globals).await?);
     let headers_vary = args.headers.iter().any(|(_, value)| template::is_template(value));
     let is_constant = !(expand && (template::is_template(text) || headers_vary));
     if count == 1 {
         return publisher.publish_one(args, text, expand).await;
     }
+
     for n in 1..=count {
         if is_constant {
             publisher.push(text, &args.headers).await?;
@@ -414,6 +418,7 @@ impl<'a> Publisher<'a> {
             message = message.reply_to(reply);
         }
         let reply = self.connection.drive(message.send()).await?;
+
         if !self.quiet {
             let mut out = Output::new();
             match self.format {
@@ -437,6 +442,7 @@ impl<'a> Publisher<'a> {
         if let Some(reply) = self.reply {
             message = message.reply_to(reply);
         }
+
         let mut sending = std::pin::pin!(message.send_unacked());
         let sent = match sending.as_mut().now_or_never() {
             Some(sent) => sent.map_err(Failure::from),
@@ -448,6 +454,7 @@ impl<'a> Publisher<'a> {
             Err(e) if e.exit == Exit::Rejected => return self.flush_on_error(Err(e)).await,
             Err(e) => return Err(self.with_progress(e)),
         }
+
         if self.sent.is_multiple_of(MESSAGES_PER_CHECK) {
             self.check_errors()?;
             self.progress.tick(self.sent, None);

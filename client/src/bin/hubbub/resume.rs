@@ -106,6 +106,7 @@ impl Checkpoint {
             Err(TryLockError::Error(e)) if e.kind() != ErrorKind::Unsupported => return Err(file_error(&e)),
             _ => {}
         }
+
         let saved: Option<CheckpointFile> = match std::fs::read(&path) {
             Ok(text) => {
                 let synced = || serde_json::from_slice(&std::fs::read(backup_path(&path)).ok()?).ok();
@@ -117,6 +118,7 @@ impl Checkpoint {
         };
         let since =
             saved.as_ref().map(|saved| saved.since.parse::<Since>()).transpose().map_err(|e| file_error(&e))?;
+
         let (mut seen, mut previous) = (Seen::new(), HashMap::new());
         for (channel, origin, seq) in saved.unwrap_or_default().seen {
             seen.insert((channel.clone(), origin.clone()), LastSeen { seq, tick: 0 });
@@ -241,6 +243,7 @@ impl Checkpoint {
         if !self.is_dirty {
             return;
         }
+
         self.evict();
         let since = self.since.map(|since| since.to_string());
         let seen =
@@ -253,6 +256,7 @@ impl Checkpoint {
             }
             files::replace(&self.path, &text)
         });
+
         self.is_dirty = written.is_err();
         self.saved_at = Some(Instant::now());
         match written {

@@ -49,6 +49,7 @@ pub async fn access(globals: &Globals, args: AccessArgs) -> Result<(), Failure> 
         out.flush()?;
         return if decision.allowed { Ok(()) } else { Err(Failure::silent(Exit::Rejected)) };
     }
+
     let params = args.account.map_or(json!({}), |who| json!({ "who": who }));
     globals
         .run_command_on(client, "access", params, |list: &AccessReply, out| out.text(&render_access(list, out.style)))
@@ -73,6 +74,7 @@ fn render_access(list: &AccessReply, style: Style) -> String {
             }
         }
     }
+
     let everyone: Vec<_> = list.rules.iter().filter(|rule| rule.who == "everyone").collect();
     for rule in &everyone {
         permissions.add_row([rule.who.clone(), rule.access.to_string(), rule.subject.clone(), String::new()]);
@@ -80,11 +82,13 @@ fn render_access(list: &AccessReply, style: Style) -> String {
     if everyone.is_empty() {
         permissions.add_row(["everyone", "none", ">", "login required"].map(str::to_owned));
     }
+
     let mut bans = Table::new(&[("BANNED", Align::Left), ("UNTIL", Align::Left), ("REASON", Align::Left)]);
     for ban in &list.bans {
         let until = ban.until.as_deref().map_or_else(|| "permanent".to_owned(), format_timestamp);
         bans.add_row([ban.whom.clone(), until, ban.reason.clone()]);
     }
+
     let tables = [permissions, token_table(&list.tokens), bans].map(|table| table.render(style));
     let tables: Vec<String> = tables.into_iter().filter(|table| !table.is_empty()).collect();
     tables.join("\n")

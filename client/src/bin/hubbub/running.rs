@@ -91,6 +91,7 @@ pub fn run_files(runtime_dir: &Path) -> Vec<RunFile> {
     if !fs::symlink_metadata(runtime_dir).is_ok_and(is_private) {
         return Vec::new();
     }
+
     let Ok(entries) = fs::read_dir(runtime_dir) else { return Vec::new() };
     let entries = entries.take(MAX_RUN_FILES).filter_map(Result::ok);
     let read_entry =

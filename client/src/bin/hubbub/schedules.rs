@@ -129,6 +129,7 @@ pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Fai
         let client = globals.connect(OnDisconnect::Exit).await?;
         return globals.run_command_on(client, "cancel", params, |_: &Value, out| out.text(&confirmation)).await;
     }
+
     let params = args.pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
     globals
         .run_command("schedules", params, |list: &SchedulesReply, out| {

@@ -37,6 +37,7 @@ fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
     let stdin = io::stdin();
     let read_error = |error: io::Error| Failure::usage(format!("cannot read from standard input: {error}"));
     let missing = || Failure::usage(format!("missing {}: unexpected end of standard input", label.to_lowercase()));
+
     let mut line = Vec::new();
     if stdin.is_terminal() {
         let echo_guard = if is_secret { Some(EchoGuard::new(&stdin).map_err(read_error)?) } else { None };
@@ -49,6 +50,7 @@ fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
         stdin.read_line(&mut text).map_err(read_error)?;
         line = text.into_bytes();
     }
+
     if line.last() == Some(&INTERRUPT) {
         eprintln!();
         return Err(Failure::silent(Exit::Usage));

@@ -92,6 +92,7 @@ pub async fn run(globals: &Globals, args: ServeArgs) -> Result<(), Failure> {
         };
         running.push(handle_request(request, &args.exec, globals.json, timeout));
     }
+
     let finish = async {
         let unserved = unserve(requests).await;
         while running.next().await.is_some() {}
@@ -126,6 +127,7 @@ async fn handle_request(request: IncomingRequest, command: &str, json: bool, tim
     ];
     let capture_limit = Some(Limits::default().max_frame);
     let shell_command = ShellCommand { command, env, input: input.into_bytes(), timeout: Some(timeout), capture_limit };
+
     let outcome = exec::run(shell_command).await.map_err(|error| error.to_string());
     let sent = match outcome.and_then(|output| to_response(output, json)) {
         Ok(Response::Text(text)) => request.respond(text).await,

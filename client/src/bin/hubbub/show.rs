@@ -176,6 +176,7 @@ pub fn clients(clients: &[ClientInfo], style: Style) -> String {
             std::net::SocketAddr::new(c.ip.parse().unwrap_or(std::net::Ipv4Addr::UNSPECIFIED.into()), c.port);
         (name, from.to_string(), c.encoding.clone(), format_seconds(c.duration_s))
     };
+
     if any_closed {
         let mut table = Table::new(&[
             ("NAME", Align::Left),
@@ -198,6 +199,7 @@ pub fn clients(clients: &[ClientInfo], style: Style) -> String {
         }
         return table.render(style);
     }
+
     let mut table = Table::new(&[
         ("NAME", Align::Left),
         ("ADDRESS", Align::Left),

@@ -103,6 +103,7 @@ pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
     let accept_direct = args.exec.is_none();
     let client = connect_globals.connect_with(OnDisconnect::Reconnect, |options| options.direct_messages(accept_direct)).await?;
     let events = client.events();
+
     let since = match &mut checkpoint {
         Some(checkpoint) => Some(start_position(checkpoint, &client, &args).await?),
         None => args.since,
@@ -117,6 +118,7 @@ pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
         (None, None) => client.subscribe(&args.channels).await?,
     };
     print_notice(&format!("subscribed to {} on {}", quoted_list(&args.channels), client.server_info().server));
+
     let subscriber = Subscriber {
         subscription: subscription.fuse(),
         events: events.fuse(),
@@ -130,6 +132,7 @@ pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
         None => print(subscriber, args.count).await?,
         Some(command) => execute(subscriber, &args, command, &client).await?,
     }
+
     // During a replay, closing would wait until the hub has sent the remaining history.
     if since.is_none() {
         let _ = client.close().await;
@@ -308,6 +311,7 @@ async fn print_to(
     let mut remaining = count.map_or(u64::MAX, NonZeroU64::get);
     let mut line = Vec::new();
     let mut is_save_due = false;
+
     while remaining > 0 {
         // Under sustained load, the idle flush below never happens.
         if std::mem::take(&mut is_save_due) {
@@ -358,6 +362,7 @@ async fn execute(
         .fuse();
     let mut running = FuturesUnordered::new();
     let mut remaining = args.count.map_or(u64::MAX, NonZeroU64::get);
+
     loop {
         if remaining == 0 && running.is_empty() {
             return Ok(());
@@ -402,6 +407,7 @@ async fn execute(
 
 /// Runs the command for a message and, for a job, sends an ack or a nack.
 async fn process_message(command: &str, message: Message, format: OutputFormat, client: &Client) {
+
     let label = format!("{} {}", message.channel, message.seq);
     if message.delivery.is_none() {
         run_command(command, message, format, &label).await;
@@ -446,6 +452,7 @@ async fn run_command(command: &str, message: Message, format: OutputFormat, labe
         ("HUBBUB_VIA", message.via),
         ("HUBBUB_ATTEMPT", (message.attempt > 0).then(|| message.attempt.to_string())),
     ];
+
     let mut env = vec![
         ("HUBBUB_CHANNEL", message.channel),
         ("HUBBUB_FROM", message.from),

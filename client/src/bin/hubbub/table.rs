@@ -34,12 +34,14 @@ impl Table {
         if self.rows.is_empty() {
             return String::new();
         }
+
         let widths: Vec<usize> = (0..self.columns.len())
             .map(|column| {
                 let cells = self.rows.iter().map(|row| row[column].width());
                 cells.max().unwrap_or(0).max(self.columns[column].0.len())
             })
             .collect();
+
         let header: Vec<String> = self.columns.iter().map(|(title, _)| (*title).to_owned()).collect();
         let mut out = style.dim(&self.format_row(&header, &widths));
         out.push('\n');

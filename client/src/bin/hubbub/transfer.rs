@@ -51,6 +51,7 @@ pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> 
         out.bytes(&lines)?;
         count += page.messages.len() as u64;
         missing.extend(page.missing);
+
         let time = |at: &str| DateTime::parse_from_rfc3339(at).ok().map(|at| at.timestamp_millis() as f64);
         let last = page.messages.last().and_then(|message| time(&message.at));
         first = first.or_else(|| page.messages.first().and_then(|message| time(&message.at)));
@@ -63,6 +64,7 @@ pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> 
             None => break,
         }
     }
+
     progress.clear();
     out.flush()?;
     let _ = client.close().await;
@@ -103,6 +105,7 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
             (Box::new(BufReader::new(file)), length)
         }
     };
+
     let client = connect(globals).await?;
     globals.login_as_operator(&client).await?;
     let max_batch_bytes = MAX_BATCH_BYTES.min(client.server_info().limits.max_frame / 2);
@@ -113,6 +116,7 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
     let mut count = 0;
     let mut bytes_read = 0;
     let mut batch_bytes = 0;
+
     loop {
         line.clear();
         let line_length = input.read_line(&mut line).map_err(|error| read_error(&name, error))?;
@@ -125,6 +129,7 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
         if is_eof {
             break;
         }
+
         line_number += 1;
         bytes_read += line_length;
         if !line.trim().is_empty() {
@@ -135,6 +140,7 @@ pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> 
             batch_bytes += line.len();
         }
     }
+
     progress.clear();
     let mut out = Output::new();
     let (added, skipped) = (importer.added, count - importer.added.min(count));
@@ -171,10 +177,12 @@ impl Importer {
         if batch.is_empty() {
             return Ok(());
         }
+
         #[derive(serde::Serialize)]
         struct Messages {
             messages: Vec<Box<RawValue>>,
         }
+
         let reply: Result<ImportReply, _> = self.client.command("import", Messages { messages: batch }).await;
         let reply = reply.map_err(|error| {
             let Failure { exit, mut message } = Failure::from(error);

@@ -22,6 +22,7 @@ pub fn reorder(mut root: Command, args: impl IntoIterator<Item = OsString>) -> V
     let mut args = args.into_iter();
     let mut reordered: Vec<OsString> = args.next().into_iter().collect();
     let (mut command, mut text) = (&root, Vec::new());
+
     while let Some(arg) = args.next() {
         let arg_text = arg.to_string_lossy();
         let is_separator = arg_text == "--";
@@ -41,6 +42,7 @@ pub fn reorder(mut root: Command, args: impl IntoIterator<Item = OsString>) -> V
             text.push(arg);
         }
     }
+
     if !text.is_empty() {
         reordered.push("--".into());
     }

@@ -112,6 +112,7 @@ impl Log {
                 self.segments.back_mut().expect("a segment was just added")
             }
         };
+
         let offset = segment.bytes.len();
         segment.bytes.extend_from_slice(&previous.0.to_le_bytes());
         record.append_to(&mut segment.bytes);

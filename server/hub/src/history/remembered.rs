@@ -121,6 +121,7 @@ impl HistoryIndex {
             records.extend(older);
             reason = older_reason;
         }
+
         let mut buffer = RecordBuffer::new(&records, last_seq);
         buffer.evicted_hlc = match reason {
             StopReason::Complete => None,

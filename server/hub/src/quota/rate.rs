@@ -66,6 +66,7 @@ impl RateLimiter {
                 return Err(ProtocolError::new(Code::RateLimited, message).retry_after(wait));
             }
         }
+
         for (due, max, amount) in [(&self.messages_due, max_messages, messages), (&self.bytes_due, max_bytes, bytes)]
         {
             if let Some(cost) = amount.saturating_mul(1_000_000_000).checked_div(max) {

@@ -14,6 +14,7 @@ impl Membership {
         for (to, data) in std::mem::take(&mut self.runtime.packets) {
             self.transmit(now, to, &data);
         }
+
         for (timer, after) in std::mem::take(&mut self.runtime.timers) {
             self.timer_token = timers::token(&timer).unwrap_or(self.timer_token);
             match timer {
@@ -23,6 +24,7 @@ impl Membership {
                 timer => self.timers.add(now.instant + after, TimerKind::Foca(timer)),
             }
         }
+
         let (mut received_feed, mut has_new_member) = (false, false);
         for notice in std::mem::take(&mut self.runtime.notices) {
             match notice {
@@ -41,6 +43,7 @@ impl Membership {
                 Notice::FeedReceived => received_feed = true,
             }
         }
+
         if received_feed && has_new_member {
             self.schedule_member_request(now);
         }
@@ -183,6 +186,7 @@ impl Membership {
         if self.timers.len() > 2 * MAX_MEMBERS {
             self.drop_obsolete_timers();
         }
+
         self.seed_rounds = self.seed_rounds.wrapping_add(1);
         let is_isolated = self.foca.num_members() == 0;
         let max_seeds = if is_isolated {
@@ -202,6 +206,7 @@ impl Membership {
                 targets.extend((0..2).map(|_| former_members[self.rng.random_range(0..former_members.len())]));
             }
         }
+
         for addr in targets {
             let _ = self.with_foca(now, |foca, runtime| foca.announce(Identity::placeholder(addr), runtime));
         }

@@ -160,6 +160,7 @@ impl Codec {
         if buf.remaining_mut() < Self::MAX_FULL_LEN + m.name.len() + version.len() {
             return Err(CodecError("packet is full"));
         }
+
         let same_ip = m.client_addr.ip() == m.peer_addr.ip();
         let flag = |on: bool, flag: u8| if on { flag } else { 0 };
         buf.put_u8(
@@ -192,6 +193,7 @@ impl Codec {
         let client_ip = if flags & SAME_IP != 0 { peer_ip } else { get_ip(buf, flags & V6_CLIENT != 0)? };
         let client_addr = SocketAddr::new(client_ip, get_port(buf)?);
         let (name, version) = (get_text(buf, MAX_NAME_BYTES)?, get_text(buf, MAX_VERSION_BYTES)?);
+
         self.check_addr(peer_addr)?;
         if id.is_nil() || ClientName::parse(&name).is_err() {
             return Err(CodecError("invalid server name or run ID"));

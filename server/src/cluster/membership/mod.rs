@@ -140,6 +140,7 @@ impl Membership {
         let max_packet = max_packet.clamp(MIN_PACKET_LIMIT, 65_507);
         let mut config = foca_config(max_packet - SEAL_OVERHEAD - PACKET_HEADER_LEN);
         tune(&mut config, 1);
+
         // Half of the run ID is random.
         let entropy = seed.unwrap_or_else(|| (me.id.as_u128() ^ (me.id.as_u128() >> 64)) as u64);
         let mut rng = StdRng::seed_from_u64(entropy);
@@ -155,6 +156,7 @@ impl Membership {
         let foca_rng = StdRng::seed_from_u64(rng.random());
         let handler = LoadHandler(loads.clone());
         let foca = Foca::with_custom_broadcast(identity.clone(), config.clone(), foca_rng, codec(), handler);
+
         let mut timers = Timers::default();
         timers.add(now.instant + SEED_PERIOD, TimerKind::ContactSeeds);
         Membership {
@@ -228,11 +230,13 @@ impl Membership {
         if packet.len() > self.max_packet {
             return Err(PacketError::TooLong);
         }
+
         let (header, data) = self.keys.open_packet(packet)?;
         if header.run_id == self.me.id {
             return Err(PacketError::FromSelf);
         }
         self.replay_filter.admit(header, now.unix_ms)?;
+
         self.timers.compensate_for_lag(now.instant);
         if self.foca.iter_membership_state().len() >= MAX_MEMBERS && self.mentions_unknown_members(&data) {
             return Err(PacketError::TooManyMembers);

@@ -27,6 +27,7 @@ pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
         let total_cpu = cpu_time();
         let cpu_per_mille = (total_cpu.saturating_sub(last_cpu)).as_secs_f64() / elapsed.as_secs_f64().max(1e-3) * 1e3;
         (last_tick, last_cpu) = (now.instant, total_cpu);
+
         let now_ms = driver.clock_ms();
         for peer in driver.servers.peers.all() {
             if elapsed > SUSPEND_THRESHOLD {
@@ -37,9 +38,11 @@ pub(super) async fn send_heartbeats(driver: Arc<Driver>) {
                 peer.close();
             }
         }
+
         let mut turn = TurnContext::new(now);
         driver.servers.peers.send_heartbeat(&driver.writer.hub, driver.servers.clock_us(now), &mut turn);
         driver.writer.finish_turn(turn).await;
+
         let load = measure_load(&driver, cpu_per_mille as u16, now);
         driver.servers.set_load(load);
         driver.with_node(|node, now| {

@@ -89,6 +89,7 @@ impl<'a> Arguments<'a> {
         {
             return Err(HttpError::new(40500, format!("send a POST request to /v1/{}", spec.name)));
         }
+
         if body.trim_ascii().is_empty() {
             let mut query_values: [Option<Cow<'a, str>>; MAX_ARGS] = Default::default();
             for (name, value) in request.query_pairs().filter(|(name, _)| name != "auth") {
@@ -106,6 +107,7 @@ impl<'a> Arguments<'a> {
             }
             return Ok(Arguments::Query(query_values));
         }
+
         let body = if spec.args.iter().any(|arg| arg.kind == ArgKind::Data) {
             lossy::decode(body)
         } else {

@@ -147,6 +147,7 @@ impl WebSocketTunnel {
             self.has_commands = true;
             return self.pending.extend_from_slice(message);
         }
+
         let message = message.trim_ascii_start();
         // Clients respond to heartbeats with a blank message. Drop it, because a blank first line
         // would select the text encoding.
@@ -160,6 +161,7 @@ impl WebSocketTunnel {
             self.server.hub.send(&self.client, &Outgoing::Error(None, &error), 0, turn);
             return;
         }
+
         let start = self.pending.len();
         self.pending.extend_from_slice(message);
         // Line breaks between JSON tokens are whitespace, so they can be replaced to fit the object
@@ -183,6 +185,7 @@ impl Protocol for WebSocketTunnel {
             if self.is_closing || self.is_finished() || self.has_commands {
                 break;
             }
+
             self.caller.refresh();
             let batch_start = used;
             let limits = self.server.limits_for(&self.caller);
@@ -212,6 +215,7 @@ impl Protocol for WebSocketTunnel {
                 break;
             }
         }
+
         self.pending.shrink_to(2 * self.pending.len());
         if let Err(error) = self.charge_buffers() {
             self.server.hub.close(&self.client, CloseReason::Error(error), turn);

@@ -217,10 +217,12 @@ impl Driver {
                 Poll::Pending => self.poll_completion(context),
             }
         }
+
         let is_drained = self.socket.poll_drain(context).map_err(|_| "connection reset")?.is_ready();
         let Some(result) = self.result.take_if(|_| is_drained) else {
             return self.poll_timeout(context, enforce_idle_timeout);
         };
+
         Poll::Ready(match (result, self.activity.lock().failure) {
             (_, Some(failure)) => Err(failure),
             // After a parse error, hyper has already sent an error response.

@@ -79,6 +79,7 @@ fn classify_first_line(bytes: &[u8]) -> FirstLine {
         Some(space) => (&line[..space], line[space..].trim_ascii_start()),
         None => (line, [].as_slice()),
     };
+
     let may_be_target = target.is_empty() || target.starts_with(b"/") || target.starts_with(b"*");
     if !method.iter().all(u8::is_ascii_graphic) || !(may_be_target || METHODS.contains(&method)) {
         return FirstLine::Other;

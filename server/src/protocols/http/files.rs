@@ -111,6 +111,7 @@ impl Session {
             if size > charged {
                 self.throttle(size - std::mem::replace(&mut charged, size)).await?;
             }
+
             self.require_open()?;
             self.caller.refresh();
             self.authorize_file(kind, subject)?;
@@ -119,6 +120,7 @@ impl Session {
             }
             self.wait_for(upload.write(chunk)).await?;
         };
+
         Ok(Attachment {
             name: if name.is_empty() { format!("attachment.{extension}") } else { name.to_owned() },
             url,

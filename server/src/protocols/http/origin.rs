@@ -23,11 +23,13 @@ pub fn check(web: &WebConfig, request: &Request<'_>, allows_anonymous: bool) -> 
         );
         return Err(HttpError::new(42100, message));
     }
+
     let is_allowed = |origin: &str| {
         let is_same = origin.split_once("://").is_some_and(|(_, authority)| authority.eq_ignore_ascii_case(host));
         let is_listed = |allowed: &String| allowed == "*" || allowed.eq_ignore_ascii_case(origin);
         is_same || web.allow_origin.iter().chain(&web.base_url).any(is_listed)
     };
+
     let source = match (request.header("origin"), request.header("sec-fetch-site")) {
         (Some(origin), _) if is_allowed(origin) => return Ok(()),
         (Some(origin), _) => origin,

@@ -178,6 +178,7 @@ fn decode_header(value: &[u8]) -> Cow<'_, str> {
     if !text.contains("=?") {
         return text;
     }
+
     let mut decoded = String::new();
     let mut rest = &*text;
     let mut follows_word = false;

@@ -59,6 +59,7 @@ impl Session {
             self.shared.server.hub.counters.errors.add(1);
             response::error(&error)
         });
+
         // An open-ended stream lasts until the connection closes.
         should_close |= self.completion.is_none() && *self.client.format() != REPLIES;
         if should_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
@@ -66,6 +67,7 @@ impl Session {
         } else if !should_close && self.completion.is_none() {
             self.release();
         }
+
         // The `origin` module decides which requests are allowed, so any page may read the
         // response. `nosniff` stops browsers from interpreting untrusted text as a script or HTML.
         response
@@ -402,6 +404,7 @@ impl Session {
             let stored = file.insert(Box::pin(self.store_file(new_file, request, body)).await?);
             headers.set("attachment", &serde_json::to_string(stored).unwrap_or_default());
         }
+
         let key = headers.get("sequence");
         let response_fields = reply.map_or_else(|| encode_response_fields(&channel, &headers, &text), str::to_owned);
 

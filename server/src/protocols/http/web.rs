@@ -59,6 +59,7 @@ pub async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
         Some("svg") => "image/svg+xml",
         _ => "application/manifest+json",
     };
+
     let response = if request.header("if-none-match").is_some_and(|tags| tags.contains(ETAG.as_str())) {
         response::empty(StatusCode::NOT_MODIFIED)
     } else if request.header("accept-encoding").is_some_and(accepts_gzip) {
@@ -66,6 +67,7 @@ pub async fn respond(name: &str, request: &Request<'_>) -> Option<Response> {
     } else {
         response::ok(media_type, FILES[index].1)
     };
+
     let response = response
         .with_header_value(header::ETAG, format!("W/{}", *ETAG))
         .with_header(header::CACHE_CONTROL, "no-cache")

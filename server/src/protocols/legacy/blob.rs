@@ -113,6 +113,7 @@ impl BlobConnection {
         // The reply is the last message, so no close frame follows it.
         self.client.set_close_frame(Box::default());
         server.hub.flush_counters(turn);
+
         let result = parse_request(body).and_then(|(service, payload)| {
             // Each request has its own connection, so schedule fairly by tenant instead of by
             // connection.
@@ -174,6 +175,7 @@ fn parse_request(body: &[u8]) -> Result<(&'static str, Payload<'_>), ProtocolErr
         count += 1;
         Ok(())
     });
+
     match (scanned, members) {
         (Ok(()) | Err(ScanError::NumberTooLarge(_)), [Some((key, value)), None]) => {
             // A key may contain escapes.

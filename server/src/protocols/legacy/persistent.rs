@@ -113,6 +113,7 @@ impl PersistentConnection {
             self.send_legacy_error(status_code(Code::BadArgument), &description, turn);
             return self.close(CloseReason::ByClient("invalid open request"), turn);
         }
+
         match request_name {
             OPEN => self.handle_open(message, response_type, turn),
             PING => self.send_response(response_type, "null", turn),
@@ -149,6 +150,7 @@ impl PersistentConnection {
             self.send_legacy_error(status_code(Code::BadArgument), description, turn);
             return self.close(CloseReason::ByClient("open request during shutdown"), turn);
         }
+
         self.state = State::Open;
         self.client.set_close_frame(self.close_frame(message));
         let process_id = std::process::id();
@@ -183,6 +185,7 @@ impl PersistentConnection {
             audit::login_failed(&self.client, "token", None, &error);
             return self.reject(&error, turn);
         }
+
         log::info!(by = self.client.name().as_str(), addr:% = self.client.addr; "shutdown requested");
         self.send_response(response_type, "null", turn);
         server.request_drain(DEFAULT_DRAIN_TIMEOUT);

@@ -66,17 +66,20 @@ impl Handshake {
             reason::PROTOCOL_ERROR,
             "the first packet must be CONNECT",
         )?;
+
         let version = Version::detect(bytes);
         self.wire.is_v5 = version == Version::V5;
         let mut caller = Caller::new(client.clone());
         let max = (server.limits_for(&caller).max_frame + MAX_WILL_BYTES).min(server.hub.limits.max_packet);
         let decoded = read::decode(bytes, version, max)?;
         let Some((Packet::Connect(connect), length)) = decoded else { return Ok(0) };
+
         if let Some(opening) = &self.opening {
             let Some(opened) = opening.task.take() else { return Ok(0) };
             self.accept(&connect, opened?, turn);
             return Ok(length);
         }
+
         client.begin_stream(output_format(self.wire));
         let has_method = connect.properties.contains(AUTHENTICATION_METHOD);
         ensure(
@@ -87,6 +90,7 @@ impl Handshake {
         let is_valid_id =
             !connect.client_id.is_empty() || self.wire.is_v5 || connect.clean_start && version != Version::V31;
         ensure(is_valid_id, reason::BAD_CLIENT_ID, "MQTT 3.1 and persistent sessions require a client ID")?;
+
         if self.pending_login.is_none() {
             self.pending_login =
                 server.authenticate(client, connect.user, &String::from_utf8_lossy(connect.password), turn)?;
@@ -95,6 +99,7 @@ impl Handshake {
             let Some(result) = login.poll(server, client, turn) else { return Ok(0) };
             result?;
         }
+
         server.finish_connect(&mut caller, connect.client_id, turn)?;
         let Some(opened) = self.open_session(&connect, &caller, turn)? else { return Ok(0) };
         self.accept(&connect, opened, turn);
@@ -110,6 +115,7 @@ impl Handshake {
     ) -> Result<Option<OpenedSession>, MqttError> {
         let client = self.client.clone();
         let number = |id| connect.properties.number(id);
+
         let will = connect.will.as_ref().map(Self::convert_will).transpose()?;
         // Many libraries set a will automatically, so an unauthorized will is dropped instead of
         // rejecting the client.
@@ -120,6 +126,7 @@ impl Handshake {
         if let Some(will) = &will {
             caller.charge_rate_limit(1, || will.message.bytes(), turn.now)?;
         }
+
         let client_id = self.assigned_id(connect).unwrap_or_else(|| connect.client_id.to_owned());
         let key = SessionKey::new(&caller.principal().namespace(), &client_id);
         let window = number(RECEIVE_MAXIMUM).unwrap_or(MAX_IN_FLIGHT).min(MAX_IN_FLIGHT) as usize;
@@ -154,6 +161,7 @@ impl Handshake {
         if self.requested_expiry_s(connect) > MAX_SESSION_EXPIRY_S {
             properties.extend(u32_property(SESSION_EXPIRY, MAX_SESSION_EXPIRY_S));
         }
+
         // The Session Present flag is reserved in MQTT 3.1.
         let head = [u8::from(opened.is_resumed && connect.version != Version::V31), reason::SUCCESS];
         turn.write(client, 0, |out| {

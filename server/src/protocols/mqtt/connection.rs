@@ -185,6 +185,7 @@ impl Connection {
             if self.client.pending_commands() >= MAX_PENDING_COMMANDS {
                 return Ok(true);
             }
+
             let Some((packet, length)) = read::decode(unread, self.version, server.hub.limits.max_packet)?
             else {
                 break;
@@ -196,6 +197,7 @@ impl Connection {
                 }
                 is_index_current = true;
             }
+
             let qos2_packet_id = match &packet {
                 Packet::Publish(message, packet_id) if message.qos == 2 => Some(*packet_id),
                 Packet::Ack(PUBREL, packet_id, _) => Some(*packet_id),
@@ -206,6 +208,7 @@ impl Connection {
             if qos2_packet_id.is_some_and(|packet_id| !self.unacked_packet_ids.insert(packet_id)) {
                 return Ok(true);
             }
+
             *unread = &unread[length..];
             self.sends_large_frames = length >= LARGE_FRAME_THRESHOLD;
             if let Packet::Publish(message, packet_id) = &packet {
@@ -272,6 +275,7 @@ impl Connection {
                 return Ok(());
             }
         };
+
         self.responses.push(response);
         Ok(())
     }
@@ -381,11 +385,13 @@ impl Connection {
             self.needs_catch_up = false;
             self.mqtt.catch_up(&self.client);
         }
+
         let is_waiting = self.needs_catch_up || self.client.is_waiting();
         self.reads_left = is_waiting.then(|| self.reads_left.unwrap_or(MAX_READ_AHEAD));
         if self.reads_left.is_some() {
             return Ok(());
         }
+
         let wire = self.wire;
         let mut packets = Vec::new();
         let mut must_disconnect = false;
@@ -412,6 +418,7 @@ impl Connection {
                 Response::PingResp => packets.extend([PINGRESP, 0]),
             }
         }
+
         self.unacked_packet_ids.clear();
         if self.filter_request.is_none() {
             self.unsaved_bytes = 0;
@@ -419,6 +426,7 @@ impl Connection {
         if !packets.is_empty() {
             turn.write(&self.client, 0, |out| wire.push_framed(out, |out| out.extend(packets)));
         }
+
         ensure(!must_disconnect, UNSPECIFIED, "the database could not store a message")?;
         self.advance_scans(turn);
         Ok(())

@@ -52,8 +52,10 @@ impl TopicFilter {
             let message = format!("invalid filter {}: expected a form such as a/+/c, a/# or $share/GROUP/a", quote(&self.text));
             return Err(ProtocolError::new(Code::BadChannel, message));
         }
+
         let pattern = TOPICS.pattern(levels)?;
         let parent = pattern.as_str().strip_suffix(".>").map(Pattern::parse).transpose()?;
+
         // A shared subscription is identified by its name and its filter (MQTT 5.0, section 4.8.2),
         // but the hub merges groups with the same name and overlapping patterns. Filters without
         // wildcards cannot overlap, so they keep the plain name, which other protocols also use.

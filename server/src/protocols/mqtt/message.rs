@@ -45,6 +45,7 @@ pub fn to_hub_message<'a>(incoming: &read::ApplicationMessage<'a>, now_ms: Optio
             });
         }
     }
+
     let mut headers = HeadersBuilder::default();
     let mut reply = None;
     headers.reserve(CONTENT_TYPE_HEADER);
@@ -64,6 +65,7 @@ pub fn to_hub_message<'a>(incoming: &read::ApplicationMessage<'a>, now_ms: Optio
             _ => {}
         }
     }
+
     let mut message = Message::from_bytes(incoming.payload, headers.headers, reply);
     if let Some(now_ms) = now_ms {
         set_expiry(&mut message, incoming.properties.number(MESSAGE_EXPIRY), now_ms);
@@ -162,6 +164,7 @@ impl Delivery {
             properties.push(SUBSCRIPTION_ID);
             push_varint(self.subscription_id as usize, &mut properties);
         }
+
         out.push(PUBLISH | u8::from(self.is_dup) << 3 | self.qos << 1 | u8::from(self.retain));
         let start = out.len();
         out.extend_from_slice(&[0; 2]);
@@ -172,6 +175,7 @@ impl Delivery {
             out.extend_from_slice(&self.packet_id.to_be_bytes());
         }
         wire.push_properties(&properties, out);
+
         // The remaining length precedes the body but is known only now, so rotate it into place.
         let end = out.len();
         push_varint(end - start + payload.len(), out);

@@ -69,6 +69,7 @@ impl Completion for PacketIds {
         if let Some(error) = failure {
             publisher.fail(error);
         }
+
         let change = match (failure, is_claimed.into_inner()) {
             (None, false) => Change::Receive,
             // A client that receives an error code reuses the IDs, which an in-doubt commit may

@@ -171,6 +171,7 @@ impl OutboundQueue {
             self.last_packet_id = self.last_packet_id.wrapping_add(1);
             packet_id = self.last_packet_id;
         }
+
         let entry = &mut self.entries[self.in_flight];
         self.in_flight += 1;
         entry.delivery.packet_id = packet_id;

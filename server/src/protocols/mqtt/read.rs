@@ -127,12 +127,14 @@ pub fn decode(bytes: &[u8], version: Version, max_len: usize) -> Result<Option<(
     if rest.len() < 4 && rest.iter().all(|byte| byte & 0x80 != 0) {
         return Ok(None);
     }
+
     let mut reader = Reader { rest, version };
     let length = reader.read_varint()? as usize;
     let total = bytes.len() - reader.rest.len() + length;
     if total > max_len {
         return Err(MqttError(TOO_LARGE, format!("a packet may have at most {max_len} bytes, not {total}").into()));
     }
+
     let Some(rest) = reader.rest.get(..length) else { return Ok(None) };
     reader.rest = rest;
     let packet = if kind & 0xf0 == PUBLISH { reader.publish(kind)? } else { reader.control_packet(kind)? };
@@ -231,6 +233,7 @@ impl<'a> Reader<'a> {
         let (name, level) = (self.read_binary()?, self.read_u8()?);
         let is_supported = matches!((name, level), (b"MQIsdp", 3 | 0x83) | (b"MQTT", 4 | 0x84 | 5));
         ensure(is_supported, UNSUPPORTED_VERSION, "unsupported protocol version: expected MQTT 3.1, 3.1.1 or 5")?;
+
         let (flags, keep_alive_s) = (self.read_u8()?, self.read_u16()?);
         let flag = |bit: u8| flags & 1 << bit != 0;
         let qos = flags >> 3 & 3;
@@ -239,6 +242,7 @@ impl<'a> Reader<'a> {
             MALFORMED,
             "invalid CONNECT flags",
         )?;
+
         let properties = self.properties(&[
             SESSION_EXPIRY,
             RECEIVE_MAXIMUM,
@@ -255,6 +259,7 @@ impl<'a> Reader<'a> {
             "authentication data requires an authentication method",
         )?;
         ensure(self.is_v5() || flag(7) || !flag(6), MALFORMED, "before MQTT 5, a password requires a user name")?;
+
         let client_id = self.read_string()?;
         let mut will = None;
         if flag(2) {
@@ -263,6 +268,7 @@ impl<'a> Reader<'a> {
         }
         let user = if flag(7) { self.read_string()? } else { "" };
         let password = if flag(6) { self.read_binary()? } else { &[] };
+
         Ok(Connect {
             version: self.version,
             is_bridge: level > 0x80,

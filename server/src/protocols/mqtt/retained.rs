@@ -189,6 +189,7 @@ impl RetainedStore {
         if is_system_channel(channel) {
             return Err(ProtocolError::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
         }
+
         let state = self.state.lock();
         let replaced = state.cache.messages.get(channel).filter(|old| old.owner == owner);
         let growth = charged_bytes(channel, message).saturating_sub(replaced.map_or(0, |old| charged_bytes(channel, &old.content)));
@@ -246,6 +247,7 @@ impl RetainedStore {
         if self.state.lock().reads_failing {
             return;
         }
+
         let (this, pending) = (self.clone(), PendingCommand::new(client));
         rt::spawn(async move {
             let _pending = pending;
@@ -254,6 +256,7 @@ impl RetainedStore {
             if has_shared_database {
                 barrier.wait(timeout).await;
             }
+
             let refreshed = this.state.lock().add_waiter();
             this.wake.notify(1);
             if rt::timeout_at(Instant::now() + REFRESH_TIMEOUT, refreshed).await.is_none() {
@@ -367,6 +370,7 @@ impl SyncTask {
             });
             (updates.collect::<Arc<[_]>>(), std::mem::take(&mut state.awaited))
         };
+
         let packet_ids = awaited.iter().filter_map(|update| PacketIds::from_receipt(update.publisher.receipt()));
         let packet_ids: Vec<_> = packet_ids.map(PacketIds::claim).collect();
 

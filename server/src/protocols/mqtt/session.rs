@@ -190,6 +190,7 @@ impl Session {
             self.begin_scans();
         }
         self.route(&filter, turn)?;
+
         let filters = &mut self.state.lock().filters;
         match filters.binary_search_by_key(&filter.number, |existing| existing.number) {
             Ok(at) => filters[at] = filter.clone(),
@@ -345,6 +346,7 @@ impl Session {
             // The connection's task sends the deferred messages.
             self.client.waker.wake();
         }
+
         let Some(outbound) = &mut state.outbound else { return };
         let Some(entry) = self.copy_for_queue(outbound, entry, channel, item, turn) else { return };
         state.defer(entry);
@@ -413,6 +415,7 @@ impl Session {
             // more from arriving.
             entry.group.as_ref()?;
         }
+
         turn.congested |= bytes > max / 2;
         turn.consume_budget(MESSAGE_COST / 4 + item.payload.len());
         if self.fence.is_some() && entry.delivery.qos > 0 {

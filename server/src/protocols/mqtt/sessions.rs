@@ -148,6 +148,7 @@ impl Mqtt {
                 this.receive_relayed(request, turn)
             }),
         });
+
         self.start_sync().await?;
         self.runtime().engine.store.set_commit_hook(self.clone());
         let _ = self.server.hub.publish_hook.set(self.clone());
@@ -197,6 +198,7 @@ impl Mqtt {
         if request.expiry_s > 0 {
             self.check_session_quota(request, stored.as_deref())?;
         }
+
         if let Some(old) = &old {
             // As in Mosquitto, a client that resumes its session does not trigger its will.
             let will = old.state.lock().will.take_if(|_| old.fence.is_some() && !request.clean_start);
@@ -221,6 +223,7 @@ impl Mqtt {
         let runtime = self.runtime();
         self.opening.fetch_add(1, Ordering::Relaxed);
         let attached = self.attach(&request).await;
+
         if let Some((old, will)) = request.replaced.take_if(|_| attached.is_err()) {
             // Another connection attempt may have succeeded in the meantime.
             if self.connected_session(old.key).is_none() {
@@ -229,6 +232,7 @@ impl Mqtt {
                 let _ = runtime.writer.submit(turn);
             }
         }
+
         let opened = attached.map(|mut attached| {
             let mut turn = TurnContext::new(Now::read());
             if let Some(will) = attached.will.take().and_then(|will| serde_json::from_str(&will).ok()) {
@@ -252,6 +256,7 @@ impl Mqtt {
         if opened.session.fence.is_some_and(|fence| Some(fence.token) < current) {
             return Err(ProtocolError::new(Code::Storage, "another connection has taken over this client ID"));
         }
+
         if let Some(fence) = opened.session.fence.filter(|_| opened.is_resumed) {
             let tenant = opened.session.client.tenant().id;
             (opened.backlog, opened.position) =
@@ -462,6 +467,7 @@ impl Mqtt {
             connected.remove(&session.key);
         }
         drop(connected);
+
         if let Some(will) = will {
             drop(self.publish_will(will, None, turn));
         }

@@ -45,6 +45,7 @@ impl Session {
         let (Some(key), Some(grant)) = (command.text("once")?, batch.grant.clone()) else { return Ok(true) };
         let keys = IdempotencyKeys::new(key, batch.items.len())?;
         let state = self.idempotency.get_or_insert_default();
+
         if command.flag("repeat")?.unwrap_or(false) {
             let already_fetched = state.peer_lookups.iter().any(|(channel, key_prefix, first_number)| {
                 **channel == *grant.name() && **key_prefix == *keys.prefix && *first_number <= keys.number
@@ -58,6 +59,7 @@ impl Session {
                 }
             }
         }
+
         self.add_key(keys, grant, batch, server, turn);
         Ok(true)
     }
@@ -101,6 +103,7 @@ impl Session {
         let Some((payload, mut keys)) = state.prefix.match_any_name(self.encoding(), unit, parse_key) else {
             return false;
         };
+
         let grant = last.clone();
         if !batch.grant.as_ref().is_some_and(|current| current.is_same_channel(&grant)) {
             self.flush_batch(batch, server, turn);

@@ -149,6 +149,7 @@ impl Nats {
         let client_ip = client.addr.ip().to_canonical();
         let is_advertised =
             |addr: &SocketAddr| addrs.len() > 1 && (client_ip.is_loopback() || !addr.ip().is_loopback());
+
         let info = Info {
             server_id: &hub.origin,
             server_name: &hub.name,
@@ -169,6 +170,7 @@ impl Nats {
             connect_urls: addrs.iter().copied().skip(usize::from(ldm)).filter(is_advertised).collect(),
             ldm,
         };
+
         send(client, 0, turn, |out| {
             out.extend_from_slice(b"INFO ");
             serde_json::to_writer(&mut *out, &info).expect("plain fields serialize to JSON");

@@ -55,6 +55,7 @@ pub fn factory(nats: &Arc<Nats>, is_websocket: bool) -> ProtocolFactory {
         if !awaits_tls {
             nats.send_info(client, turn);
         }
+
         Box::new(Connection {
             nats: nats.clone(),
             client: client.clone(),
@@ -143,6 +144,7 @@ impl Connection {
             self.flush(batch, server, turn);
             turn.record_command();
         }
+
         match op {
             Op::Publish(publish) if publish.headers.is_some() && !self.options.headers => {
                 return Err(ProtocolError::bad_argument("HPUB requires the headers option in CONNECT"));
@@ -229,6 +231,7 @@ impl Connection {
                 format!("a client may have at most {max} subscriptions, with IDs of up to {MAX_ID_BYTES} bytes");
             return Err(ProtocolError::new(Code::TooMany, message));
         }
+
         self.last_subscription_number += 1;
         let sub = Arc::new(NatsSubscription {
             client: self.client.clone(),
@@ -246,6 +249,7 @@ impl Connection {
         let (group, number) = (group.map(translate::group_name), sub.number);
         let subscription = Subscription { group, number, handler: Some(sub.clone()), ..Subscription::new(pattern) };
         server.subscribe(&self.client, &[subscription], turn)?;
+
         self.needs_subscription_sync = true;
         self.register_endpoint(&sub, server);
         self.subscriptions.insert(sub.sid.clone(), sub);
@@ -315,10 +319,12 @@ impl Protocol for Connection {
             self.awaits_tls = false;
             self.nats.send_info(&self.client, turn);
         }
+
         self.caller.refresh();
         self.is_paused = false;
         self.remove_exhausted(&server, turn);
         self.command_slot.resume(&mut self.caller, &server, turn);
+
         let mut batch = PublishBatch::new(input.received());
         let mut result = Ok(());
         while result.is_ok() && !turn.should_yield() && !self.is_paused && self.command_slot.is_empty() {
@@ -336,6 +342,7 @@ impl Protocol for Connection {
                 Err(error) => result = Err(error),
             }
         }
+
         self.flush(&mut batch, &server, turn);
         if let Err(error) = result {
             server.hub.close(&self.client, CloseReason::Error(error), turn);

@@ -68,6 +68,7 @@ impl Connection {
             Message::from_bytes(publish.payload, read::parse_headers(publish.headers.unwrap_or_default())?, reply);
         // Checked early, so that an oversized message does not fail the rest of its batch.
         check_size(message.payload.get(), message.headers.as_json(), &server.hub.limits)?;
+
         let is_same_kind = |first: &Message<'_>| first.reply.is_some() == message.reply.is_some();
         if !batch.accepts(subject) || !batch.messages.first().is_some_and(is_same_kind) {
             self.flush(batch, server, turn);
@@ -86,6 +87,7 @@ impl Connection {
             }
             batch.begin(subject.into(), &SUBJECTS, &self.caller, server, turn)?;
         }
+
         // Each unanswered request searches all subscriptions for its inbox.
         let is_costly = message.reply.is_some() && batch.messages.len() * self.subscriptions.len() > MAX_INBOX_LOOKUPS;
         batch.messages.push(message);
@@ -120,6 +122,7 @@ impl Connection {
             );
             return true;
         }
+
         let Some(reply) = &message.reply else { return false };
         let (service, is_jetstream) = (SUBJECTS.channel(subject), subject.starts_with("$JS."));
         if !is_jetstream && !server.is_for_service(&service, SERVICE_DESCRIPTION) {
@@ -130,6 +133,7 @@ impl Connection {
             send(&self.client, 1, turn, |out| target.push_reply(Ok(Payload::Text(NO_JETSTREAM_REPLY)), out));
             return true;
         }
+
         let id = target.to_command_id();
         let result = text.map_err(|reason| ProtocolError::new(Code::NotUtf8, reason)).and_then(|payload| {
             let request = NewRequest {
@@ -180,6 +184,7 @@ impl Connection {
                 return batch.messages.clear();
             }
         };
+
         let is_discovery = batch.name.starts_with(DISCOVERY_PREFIX);
         if is_discovery || has_no_receivers && self.options.no_responders {
             for reply in batch.messages.iter().map_while(|message| message.reply.as_deref()) {

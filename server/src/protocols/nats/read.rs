@@ -111,6 +111,7 @@ fn decode_general(bytes: &[u8], max_payload: usize) -> Result<Option<(Op<'_>, us
     let Some(end) = memchr::memchr(b'\n', &bytes[..bytes.len().min(MAX_LINE_BYTES)]) else {
         return if bytes.len() < MAX_LINE_BYTES { Ok(None) } else { Err(too_long()) };
     };
+
     let line = &bytes[start..end];
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     let arguments = &line[line.iter().take_while(|byte| matches!(byte, b' ' | b'\t')).count()..];
@@ -216,9 +217,11 @@ pub fn parse_headers(block: &[u8]) -> Result<Headers<'_>, ProtocolError> {
     if block.is_empty() {
         return Ok(Headers::default());
     }
+
     let malformed = || ProtocolError::bad_argument("invalid headers: expected UTF-8 with NATS/1.0 followed by NAME: VALUE lines");
     let text =
         std::str::from_utf8(block).ok().and_then(|text| text.strip_prefix("NATS/1.0")).ok_or_else(malformed)?;
+
     let (mut lines, mut builder) = (text.lines(), HeadersBuilder::default());
     if let Some(status) = lines.next().map(str::trim).filter(|status| !status.is_empty()) {
         builder.set(STATUS_HEADER, status);

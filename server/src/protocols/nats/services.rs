@@ -96,6 +96,7 @@ impl ReplyTarget {
             if !["PING", "INFO", "STATS"].contains(&verb) || tokens.clone().any(|token| token != name) {
                 continue;
             }
+
             let kind = format!("io.nats.micro.v1.{}_response", verb.to_lowercase());
             let version = env!("CARGO_PKG_VERSION");
             let mut reply =
@@ -117,6 +118,7 @@ impl ReplyTarget {
             }
             self.push_reply(Ok(Payload::Text(&reply.to_string())), out);
         }
+
         if out.len() == start_len {
             self.push_no_responders(out);
         }

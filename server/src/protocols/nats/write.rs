@@ -14,6 +14,7 @@ pub fn push_message(message: &MessageRef<'_>, sid: &str, supports_headers: bool,
         out.extend_from_slice(payload);
         return out.extend_from_slice(b"\r\n");
     }
+
     let (mut status, mut lines) = (String::new(), String::new());
     let payload = unpack(message.payload, message.headers, |name, value| match original_header_name(name) {
         _ if !supports_headers => {}
@@ -28,6 +29,7 @@ pub fn push_message(message: &MessageRef<'_>, sid: &str, supports_headers: bool,
     if !status.is_empty() || !lines.is_empty() {
         lines = format!("NATS/1.0{status}\r\n{lines}\r\n");
     }
+
     push_head(|out| push_address(message, sid, out), &lines, payload.len(), out);
     out.extend_from_slice(&payload);
     out.extend_from_slice(b"\r\n");

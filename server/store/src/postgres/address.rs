@@ -81,6 +81,7 @@ impl FromStr for PostgresUrl {
         {
             return Err("encode @ as %40 and ? as %3F in user names and passwords".to_owned());
         }
+
         let (base, query) = text.split_once('?').unwrap_or((text, ""));
         let (mut verification, mut root_cert, mut params) = (TlsVerification::Disabled, None, Vec::new());
         for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -98,10 +99,12 @@ impl FromStr for PostgresUrl {
         if let Some(root_cert) = root_cert {
             verification = TlsVerification::Full(Some(root_cert).filter(|file| file.as_os_str() != "system"));
         }
+
         let url = if params.is_empty() { base.to_owned() } else { format!("{base}?{}", params.join("&")) };
         let mut config: Config = url.parse().map_err(|error: tokio_postgres::Error| {
             std::error::Error::source(&error).map_or_else(|| error.to_string(), ToString::to_string)
         })?;
+
         if config.get_application_name().is_none() {
             config.application_name("hubbub");
         }

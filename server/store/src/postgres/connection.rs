@@ -101,6 +101,7 @@ impl Connection {
         let tls = tls::connector(url, host).map_err(|message| Error::new(ErrorKind::Other, message))?;
         let socket =
             Socket::connect(host, CONNECT_TIMEOUT).map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
+
         let handshake = async {
             let mut config = url.config.clone();
             if let Host::Unix(..) = host {
@@ -116,6 +117,7 @@ impl Connection {
         let (client, driver) = socket
             .block_on(CONNECT_TIMEOUT, handshake)
             .unwrap_or_else(|| Err(Error::new(ErrorKind::Unavailable, "connection timed out")))?;
+
         let mut connection = Connection {
             socket,
             client,
@@ -125,6 +127,7 @@ impl Connection {
             is_notified: false,
             is_closed: false,
         };
+
         let select = "SELECT current_setting('transaction_read_only'), current_setting('server_encoding')";
         let response = connection.run(CONNECT_TIMEOUT, |client| client.simple_query(select))?;
         let state = response.iter().find_map(|message| match message {
@@ -166,6 +169,7 @@ impl Connection {
         if *is_closed {
             return Err(Error::new(ErrorKind::Unavailable, "the connection to PostgreSQL was lost"));
         }
+
         let mut work = pin!(work(client));
         let result = socket.block_on(
             timeout,
@@ -185,6 +189,7 @@ impl Connection {
                 }
             }),
         );
+
         let error = match result {
             Some(Some(Ok(result))) => return Ok(result),
             Some(Some(Err(error))) => convert_error(&error),

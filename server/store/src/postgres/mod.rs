@@ -62,6 +62,7 @@ impl Postgres {
         // replicates these writes.
         connection.execute_batch("SET synchronous_commit = local")?;
         schema::upgrade(&mut connection)?;
+
         let insert = "INSERT INTO hubbub.server (number, name)
             SELECT number, $1 FROM (
                 SELECT 1 + (random() * 65534)::integer AS number, n
@@ -70,6 +71,7 @@ impl Postgres {
             ON CONFLICT (name) DO NOTHING";
         connection.execute(insert, &[&name])?;
         wait_for_previous_session(&mut connection, name)?;
+
         // Remove stopped servers from the registry. A server that is only reconnecting registers
         // again.
         let delete_stopped = "DELETE FROM peer WHERE name NOT IN (SELECT name FROM server JOIN pg_locks
@@ -77,6 +79,7 @@ impl Postgres {
             AND database = (SELECT oid FROM pg_database WHERE datname = current_database()))";
         connection.execute_batch(delete_stopped)?;
         connection.execute_batch("RESET synchronous_commit")?;
+
         let select = "SELECT number, (SELECT origin FROM hubbub.hub),
             (SELECT coalesce(max(last_place), 0) FROM hubbub.channel) FROM hubbub.server WHERE name = $1";
         let row = connection.fetch_one(select, &[&name])?;
@@ -183,6 +186,7 @@ impl Database for Postgres {
         let mut cleaner = std::mem::take(&mut self.cleaner);
         let server = self.server;
         cleaner.sweep = budget.or(cleaner.sweep);
+
         let connection = &mut self.session()?.connection;
         let mut clean = || {
             connection.execute_batch("BEGIN; SET LOCAL synchronous_commit = off")?;
@@ -191,6 +195,7 @@ impl Database for Postgres {
             let is_locked: bool = connection.fetch_one("SELECT pg_try_advisory_xact_lock(7411, -2)", &[])?.get(0);
             Ok(is_locked && cleaner.clean(connection, expiry, limit.saturating_mul(CLEAN_BATCH_FACTOR))?)
         };
+
         let clean_result: Result<bool, Error> = clean();
         let end_result = connection.execute_batch(if clean_result.is_ok() { "COMMIT" } else { "ROLLBACK" });
         let has_more = clean_result.and_then(|has_more| end_result.map(|()| has_more))?;

@@ -35,6 +35,7 @@ fn apply_migrations(connection: &mut Connection) -> Result<(), Error> {
     connection.execute_batch("CREATE SCHEMA IF NOT EXISTS hubbub")?;
     0
     };
+
     let steps: Vec<_> = POSTGRES_MIGRATIONS.iter().map(|&sql| sql.to_owned()).chain(migrations::shared("postgres")).collect();
     if version > steps.len() {
         let message = format!(
@@ -43,6 +44,7 @@ fn apply_migrations(connection: &mut Connection) -> Result<(), Error> {
         );
         return Err(Error::new(ErrorKind::Other, message));
     }
+
     for step in &steps[version..] {
         connection.execute_batch(step)?;
         if migrations::needs_name_conversion(step) {

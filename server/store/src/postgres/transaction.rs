@@ -133,6 +133,7 @@ impl<'a> PostgresTransaction<'a> {
                 lookups.push(channel.clone(), prefix.clone(), numbers.start as i64, numbers.end as i64);
             }
         }
+
         let is_synchronous = durability == Durability::Sync;
         let mut statements: Vec<(&'static str, Values)> = vec![
             ("BEGIN", Vec::new()),
@@ -142,6 +143,7 @@ impl<'a> PostgresTransaction<'a> {
         ];
         statements.extend(lookups.take());
         let mut results = self.connection.pipeline(&statements)?.into_iter().skip(1);
+
         self.channels.clear();
         self.dedup_records.clear();
         let position = results.next().unwrap_or_default().first().and_then(|row| row.get::<_, Option<i64>>(0));
@@ -150,6 +152,7 @@ impl<'a> PostgresTransaction<'a> {
         let versions = results.next().unwrap_or_default();
         (self.groups_version, self.sessions_version) =
             versions.first().map_or((-1, -1), |row| (row.get::<_, i32>(0).into(), row.get(1)));
+
         for row in results.next().unwrap_or_default() {
             let number = |column| row.get::<_, i64>(column) as u64;
             let record = DedupRecord {
@@ -164,6 +167,7 @@ impl<'a> PostgresTransaction<'a> {
                 .or_default()
                 .push(record);
         }
+
         names.retain(|name| !self.channels.contains_key(name.as_str()));
         Ok(names)
     }
@@ -199,6 +203,7 @@ impl<'a> PostgresTransaction<'a> {
         if let Some(id) = self.origins.get(name) {
             return Ok(*id);
         }
+
         let insert = "WITH new AS (INSERT INTO hubbub.origin (name) VALUES ($1) ON CONFLICT (name) DO NOTHING RETURNING id)
             SELECT id FROM new UNION ALL SELECT id FROM hubbub.origin WHERE name = $1 LIMIT 1";
         let mut rows = self.connection.fetch_all(insert, &[&name])?;
@@ -332,10 +337,12 @@ impl Transaction for PostgresTransaction<'_> {
         let (is_json, payload, payload_bytes) = to_owned_columns(record.payload);
         let hlc = record.hlc as i64;
         let bytes = i32::try_from(record.bytes()).unwrap_or(i32::MAX);
+
         let locked = self.channel(channel)?;
         locked.last_hlc = locked.last_hlc.max(hlc);
         locked.messages += 1;
         locked.bytes += i64::from(bytes);
+
         let (id, seq, at_ms, from) = (locked.id, record.seq as i64, record.at_ms, record.from.to_owned());
         let (headers, reply) = (record.headers.map(str::to_owned), record.reply.map(str::to_owned));
         self.rows.messages.push(
@@ -452,6 +459,7 @@ impl Transaction for PostgresTransaction<'_> {
             self.deferred
                 .push(("UPDATE hubbub.durable_position SET position = $1", vec![Box::new(position as i64)]));
         }
+
         let result = self.flush_and_query("COMMIT", Vec::new());
         let in_doubt = |reason: &str| {
             let message = format!("PostgreSQL did not confirm the last commit: {reason}");

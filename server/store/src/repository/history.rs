@@ -254,6 +254,7 @@ pub fn read(reader: &mut dyn Reader, query: &Query<'_>) -> Result<Page, Error> {
         &|name: &str| names.as_ref().map_or_else(|| (query.accept)(name), |names| names.contains(name));
     let query = &Query { accept, ..*query };
     let mut page = Page::default();
+
     // Without a snapshot, a later statement could see a commit that an earlier one missed.
     reader.snapshot(&mut |sql| {
         let mut search = Search { sql, query, keys: Vec::new(), end: None };

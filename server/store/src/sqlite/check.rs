@@ -59,6 +59,7 @@ pub fn check(dir: &Path) -> Result<CheckReport, Error> {
 fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<()> {
     report.corruption = query_strings(connection, "PRAGMA integrity_check")?;
     report.corruption.retain(|line| line != "ok");
+
     // The file may be from an earlier version.
     let has_bytes = connection.column_exists(None, "message", "payload_bytes")?;
     let size = if has_bytes { MESSAGE_BYTES_SQL.to_owned() } else { MESSAGE_BYTES_SQL.replace("payload_bytes", "NULL") };
@@ -68,6 +69,7 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
          FROM message GROUP BY channel;
          CREATE INDEX temp.found_channel ON found (channel);"
     ))?;
+
     let select = "SELECT count(*), ifnull(sum(found), 0), ifnull(sum(size), 0), min(oldest), max(newest)
         FROM channel LEFT JOIN temp.found ON channel.id = found.channel
         WHERE name IS NOT NULL AND (stays OR published OR found)";
@@ -84,6 +86,7 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
         (report.oldest_ms, report.newest_ms) = (time(3)?, time(4)?);
         Ok(())
     })?;
+
     if connection.table_exists(None, "staged_message")? {
         let select = format!("SELECT count(*), ifnull(sum({size}), 0), max(place) >> 13 FROM staged_message");
         let (messages, bytes, newest_ms): (i64, i64, _) =
@@ -92,6 +95,7 @@ fn scan(connection: &Connection, report: &mut CheckReport) -> rusqlite::Result<(
         report.bytes += bytes as u64;
         report.newest_ms = report.newest_ms.max(newest_ms);
     }
+
     for select in CONSISTENCY_CHECKS {
         report.inconsistencies.extend(query_strings(connection, select)?);
     }

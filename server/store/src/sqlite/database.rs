@@ -210,6 +210,7 @@ impl Sqlite {
             }
             self.writer.needs_wal_reset = is_busy;
         }
+
         if self.durability != durability {
             let synchronous = if durability == Durability::Sync { "FULL" } else { "NORMAL" };
             self.connection.pragma_update(None, "synchronous", synchronous)?;
@@ -276,6 +277,7 @@ impl Database for Sqlite {
 
     fn clean(&mut self, expiry: Expiry, budget: Option<Budget>, limit: usize) -> Result<bool, Error> {
         self.merge_staged(Some(expiry));
+
         // Take the cleaner so that an error discards its plan.
         let mut cleaner = std::mem::take(&mut self.cleaner);
         cleaner.sweep = budget.or(cleaner.sweep);
@@ -302,6 +304,7 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
         return Err(Error::new(ErrorKind::Io, message));
     }
     connection.busy_timeout(BUSY_TIMEOUT)?;
+
     // A corrupt file must be left unchanged for recovery.
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
     let version = check_compatibility(&connection, files)?;
@@ -312,18 +315,21 @@ fn connect(files: &Files, may_create: bool, guard: WriteGuard) -> Result<Connect
     if is_new && !may_create {
         return Err(missing_error(files));
     }
+
     let select_size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
     let bytes: i64 = connection.query_row(select_size, [], |row| row.get(0))?;
     if !is_new && (files.is_suspect() || bytes as u64 <= MAX_CHECKED_BYTES) {
         check_integrity(&connection, "PRAGMA integrity_check(1)")?;
         files.clear_suspect();
     }
+
     connection.execute_batch(SETTINGS)?;
     connection.set_prepared_statement_cache_capacity(CACHED_STATEMENTS);
     schema::upgrade(&connection, &schema::migrations())?;
     // Keep statement journals in memory, so that a statement that changes many pages does not write
     // each of them twice.
     connection.pragma_update(None, "temp_store", "MEMORY")?;
+
     // Corruption in these tables must never grant access.
     for table in ["access", "account_name", "account", "token", "acl_rule", "ban", "acl_state"] {
         check_integrity(&connection, &format!("PRAGMA integrity_check({table})"))?;

@@ -61,6 +61,7 @@ impl Sqlite {
             );
             return Err(Error::new(ErrorKind::Other, message));
         }
+
         transaction.execute(
             "INSERT OR IGNORE INTO main.merged_file SELECT number, $1 FROM source.server",
             &[&path],

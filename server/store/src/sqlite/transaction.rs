@@ -146,10 +146,12 @@ impl<'a> SqliteTransaction<'a> {
             if let Some(versions) = this.writer.versions.as_mut().filter(|_| server == MessageId::DURABLE) {
                 versions.position = versions.position.max(record.hlc);
             }
+
             let cached = this.writer.channels.find_or_create(this.connection, channel, record.at_ms)?;
             if let Some(seq) = find_seq(this.connection, cached, record.hlc, server)? {
                 return Ok(seq);
             }
+
             let seq = assign_seq(cached);
             let (is_json, payload, payload_bytes) = to_columns(record.payload);
             this.insert.execute(params![
@@ -166,6 +168,7 @@ impl<'a> SqliteTransaction<'a> {
                 server,
                 payload_bytes
             ])?;
+
             cached.last_seq = cached.last_seq.max(seq);
             cached.last_hlc = cached.last_hlc.max(record.hlc);
             if server != 0 {
@@ -189,11 +192,13 @@ impl<'a> SqliteTransaction<'a> {
         let Some(cached) = self.writer.channels.find(self.connection, name)? else { return Ok((0, 0)) };
         let CachedChannel { id, last_seq, durable_seq, messages, last_hlc, .. } = *cached;
         self.writer.channels.remove(name);
+
         let statement = match messages {
             0 => "DELETE FROM channel WHERE id = ?1",
             _ => "UPDATE channel SET name = NULL, kept = 0 WHERE id = ?1",
         };
         self.connection.prepare_cached(statement)?.execute([id])?;
+
         let update = "UPDATE server SET last_place = max(last_place, ?1)";
         self.connection.prepare_cached(update)?.execute([last_hlc as i64])?;
         Ok((last_seq, durable_seq))
@@ -349,6 +354,7 @@ impl Transaction for SqliteTransaction<'_> {
                           WHERE channel = ?1 AND stem = ?2 AND number < ?3 ORDER BY number DESC";
             let mut select = this.connection.prepare_cached(select)?;
             let mut rows = select.query(params![cached.id, prefix, numbers.end as i64])?;
+
             let mut records = Vec::new();
             while let Some(row) = rows.next()? {
                 let [number, count, seq, hlc] = [0, 1, 2, 3].map(|column| row.get::<_, i64>(column));

@@ -132,6 +132,7 @@ proptest! {
             let _ = parse(&line);
         }
     }
+
     /// Client-supplied text can neither change a line's prefix nor add lines.
     #[test]
     fn client_input_cannot_forge_lines(

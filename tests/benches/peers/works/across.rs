@@ -34,6 +34,7 @@ impl Bench<'_> {
         let receiver = self.net.conns.len();
         self.connect(to, 1, 1, super::subscriber_name, |_, out| protocol.subscribe(&[channel.to_owned()], out))?;
         self.connect(from, 1, 1, |_| "p999".into(), |_, _| {})?;
+
         let mut probe = Vec::new();
         protocol.publish(channel, b"across", &mut probe);
         let start = Instant::now();
@@ -50,6 +51,7 @@ impl Bench<'_> {
                 })
             })?;
         }
+
         self.net.close(receiver)?;
         self.net.close(receiver + 1)?;
         Ok(())

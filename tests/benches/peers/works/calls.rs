@@ -17,6 +17,7 @@ impl Bench<'_> {
         self.connect(self.subscriber_addr(), 1, 1, publisher_name, |_, out| request_reply.serve(out))?;
         self.connect(self.publisher_addr(), 1, 1, |_| publisher_name(1), |_, out| request_reply.prepare(out))?;
         self.wait_linked(true)?;
+
         let mut counts = (0, 0);
         self.send_requests(request_reply, in_flight, &mut counts, Duration::from_secs_f64(self.seconds / 5.0))?;
         let before = counts.1;
@@ -40,6 +41,7 @@ impl Bench<'_> {
         let mut payload = [&[0; STAMP_LEN][..], &filler].concat();
         let (mut requests, mut responses) = (Vec::new(), Vec::new());
         let mut unexpected = String::new();
+
         let start = Instant::now();
         loop {
             let elapsed = start.elapsed();
@@ -59,6 +61,7 @@ impl Bench<'_> {
                 elapsed < duration + TIMEOUT,
                 "timed out with {received} of {sent} responses; last unexpected input: {unexpected:?}"
             );
+
             self.net.wait(Some(Duration::from_millis(50)))?;
             responses.clear();
             self.net.read_ready(&mut self.buffer, |index, conn, data| {

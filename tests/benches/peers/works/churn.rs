@@ -92,10 +92,12 @@ impl Bench<'_> {
         let seconds = self.seconds * CHURN_DURATION_FACTOR;
         let clients = (seconds * f64::from(per_second)) as usize;
         let mut arrivals = Arrivals::new(self.net.conns.len(), clients, Duration::from_secs(1) / per_second);
+
         let measurement = Measurement::start(self.deployment)?;
         let count = (seconds / MESSAGE_INTERVAL.as_secs_f64()) as u64;
         let mut latencies = self.send_paced(count, first, Some(&mut arrivals))?;
         let (_, sample) = measurement.finish(self.deployment, clients as u64)?;
+
         let subscribed_at = arrivals.subscribed_at.iter().enumerate();
         let waits = subscribed_at.map(|(n, subscribed_at)| subscribed_at.map_or(f64::MAX, |at| (at - arrivals.due(n)).as_secs_f64()));
         let mut waits: Vec<f64> = waits.map(|seconds| seconds * 1e6).collect();

@@ -44,6 +44,7 @@ impl Bench<'_> {
         write_stamp(payload.first_chunk_mut().expect("payload is shorter than its stamp"), 0, n);
         let mut bytes = Vec::new();
         protocol.publish(&channel_name(0), &payload, &mut bytes);
+
         let arrived = std::cell::Cell::new(0);
         let start = Instant::now();
         self.net.conns[0].send_all(&bytes)?;

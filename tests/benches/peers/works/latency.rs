@@ -47,6 +47,7 @@ impl Bench<'_> {
         let start = Instant::now();
         let due = |n: u64| start + MESSAGE_INTERVAL * (n as u32);
         let mut sent = 0;
+
         while (micros.len() as u64) < count || arrivals.as_ref().is_some_and(|a| a.pending() > 0) {
             let now = Instant::now();
             if let Some(arrivals) = &mut arrivals {
@@ -60,12 +61,14 @@ impl Bench<'_> {
                 self.net.conns[0].send_all(&bytes)?;
                 sent += 1;
             }
+
             let pending = arrivals.as_ref().map_or(0, |a| a.pending());
             ensure!(
                 now < due(count) + TIMEOUT,
                 "timed out with {} of {count} messages received and {pending} clients not subscribed",
                 micros.len()
             );
+
             self.net.wait(Some(Duration::ZERO))?;
             self.net.read_ready(&mut self.buffer, |index, conn, data| {
                 let now = Instant::now();

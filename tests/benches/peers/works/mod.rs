@@ -119,6 +119,7 @@ pub struct Sample {
 
 /// The default payload size in bytes.
 const PAYLOAD_LEN: usize = 128;
+
 const fn throughput(
     key: &'static str,
     rows: &'static [Row],
@@ -517,6 +518,7 @@ impl Bench<'_> {
         let mut dialed = 0;
         // The setup that each client sends once its handshake is complete.
         let deferred_setup = RefCell::new(Vec::<Option<Vec<u8>>>::new());
+
         self.net.run_until(
             "setting up connections",
             TIMEOUT,

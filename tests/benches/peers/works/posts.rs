@@ -26,6 +26,7 @@ impl Bench<'_> {
         let mut publish = Vec::new();
         let (mut sent, mut completed) = (0, 0);
         let start = Instant::now();
+
         loop {
             if start.elapsed() < duration {
                 for client in idle.drain(..) {
@@ -49,6 +50,7 @@ impl Bench<'_> {
                 start.elapsed() < duration + TIMEOUT,
                 "timed out with {completed} of {sent} responses"
             );
+
             self.net.wait(Some(Duration::from_millis(50)))?;
             self.net.read_ready(&mut self.buffer, |client, conn, data| {
                 super::for_each_unit(protocol, conn, data, |_, unit| {

@@ -48,6 +48,7 @@ impl Bench<'_> {
             !self.deployment.first().is_in_memory()?,
             "the temporary directory is on tmpfs; set TMPDIR to a directory on disk"
         );
+
         let name = |n| format!("w{n:03}");
         self.connect(self.publisher_addr(), clients, clients, name, |n, out| durable_publish.prepare(n, out))?;
         let mut progress = Progress { in_flight: vec![None; clients], ..Progress::default() };
@@ -58,12 +59,14 @@ impl Bench<'_> {
             progress.in_flight[0] = Some(Instant::now());
             self.publish_for(durable_publish, &mut progress, Duration::ZERO)?;
         }
+
         self.publish_for(durable_publish, &mut progress, Duration::from_secs_f64(self.seconds / 5.0))?;
         progress.micros.clear();
         let measurement = Measurement::start(self.deployment)?;
         self.publish_for(durable_publish, &mut progress, Duration::from_secs_f64(self.seconds))?;
         let Progress { mut micros, sent, .. } = progress;
         let (wall, sample) = measurement.finish(self.deployment, micros.len() as u64)?;
+
         let (bytes, min_bytes) = (self.deployment.first().bytes_on_disk()?, (sent * PAYLOAD_LEN) as u64);
         ensure!(bytes >= min_bytes, "{sent} messages were acknowledged, but only {bytes} bytes are on disk");
         let values =
@@ -98,6 +101,7 @@ impl Bench<'_> {
         let start = Instant::now();
         let mut idle: Vec<usize> = (0..progress.in_flight.len()).filter(|n| progress.in_flight[*n].is_none()).collect();
         let mut waiting = progress.in_flight.len() - idle.len();
+
         loop {
             let elapsed = start.elapsed();
             if elapsed < duration && progress.sent < MAX_MESSAGES {
@@ -122,6 +126,7 @@ impl Bench<'_> {
                 "timed out with {waiting} of {} messages unacknowledged; last unexpected input: {unexpected:?}",
                 progress.sent
             );
+
             self.net.wait(Some(Duration::from_millis(50)))?;
             self.net.read_ready(&mut self.buffer, |client, conn, data| {
                 let mut acks = Vec::new();

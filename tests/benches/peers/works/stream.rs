@@ -79,6 +79,7 @@ impl Bench<'_> {
         let lap = state.scripts[0].lap_len() as u64;
         let warm_up = Duration::from_secs_f64(self.seconds / 5.0);
         self.pump(config, &mut state, warm_up, if config.channels > 1 { lap } else { 0 })?;
+
         let before = (state.received, state.issued());
         let measurement = Measurement::start(self.deployment)?;
         self.pump(config, &mut state, Duration::from_secs_f64(self.seconds), 0)?;
@@ -106,6 +107,7 @@ impl Bench<'_> {
             protocol.subscribe_wildcards(n * MAX_SUBSCRIPTIONS..(n + 1) * MAX_SUBSCRIPTIONS, out);
         })?;
         self.wait_linked(false)?;
+
         let mut filler = filler(config.payload);
         if config.is_binary {
             for byte in &mut filler {
@@ -141,6 +143,7 @@ impl Bench<'_> {
         let mut barrier_sent = false;
         state.barriers = 0;
         let mut progress = (Instant::now(), 0);
+
         loop {
             let elapsed = start.elapsed();
             let is_publishing = elapsed < duration || (state.issued() < min_issued && elapsed < duration + MAX_EXTRA_WARM_UP);
@@ -161,6 +164,7 @@ impl Bench<'_> {
                     return Ok(());
                 }
             }
+
             let seen = state.received + state.acks + state.issued();
             if seen > progress.1 {
                 progress = (Instant::now(), seen);
@@ -173,6 +177,7 @@ impl Bench<'_> {
                 TIMEOUT.as_secs(),
                 state.unexpected
             );
+
             self.net.wait(Some(if can_send_more { Duration::ZERO } else { Duration::from_millis(50) }))?;
             self.net.read_ready(&mut self.buffer, |index, conn, data| match index.checked_sub(config.publishers) {
                 Some(subscriber) => {
@@ -216,6 +221,7 @@ impl State {
             }
             _ => 0,
         };
+
         let mut can_send_more = false;
         for (script, conn) in self.scripts.iter_mut().zip(&mut net.conns) {
             script.send(conn, budget)?;
@@ -242,6 +248,7 @@ impl State {
                 expected[config.target(k).1] += 1;
             }
         }
+
         for (n, (counter, expected)) in self.counters.iter().zip(&expected).enumerate() {
             ensure!(
                 counter.count == *expected,

@@ -68,6 +68,7 @@ fn client_provider_receives_request_and_responds() {
             Form::Plain => conn.expect_frame(r#"{"name":"big-thing-res","data":{"twice":14}}"#),
             Form::Pickle => conn.expect_frame(&form.response("BigThing", r#""twice": 14"#)),
         }
+
         match form {
             Form::Plain => conn.send(r#"{"name":"big-thing-req"}"#),
             Form::Pickle => conn.send_request("BigThing", "null"),
@@ -101,6 +102,7 @@ fn request_fails_over_when_provider_disconnects() {
         let id = other.event().get("request_id").clone();
         other.call_json(json!({"op": "respond", "request_id": id, "data": "HI"})).ok();
         conn.expect_frame(&form.raw_response("Shout", r#""HI""#));
+
         conn.send_request("Shout", r#""hi""#);
         other.event();
         drop(other);

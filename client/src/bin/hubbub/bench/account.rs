@@ -44,6 +44,7 @@ impl Tally {
             return None;
         };
         self.last = index;
+
         let publisher = &mut self.publishers[index];
         if number < publisher.next {
             self.repeated += 1;

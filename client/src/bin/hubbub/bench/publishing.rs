@@ -88,12 +88,14 @@ pub async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
         totals.push((client.name(), share(args.msgs, args.pubs, number)));
         publishers.push(client);
     }
+
     let idle_timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     for number in 0..args.subs {
         let client = connect(globals, "sub", number + 1).await?;
         let receiver = Receiver::subscribe(&client, std::slice::from_ref(&args.channel), idle_timeout).await?;
         subscribers.push((receiver, client));
     }
+
     let bounded = args.subs > 0 && args.rate.is_none();
     let start = Instant::now();
     let bench = Arc::new(Benchmark {
@@ -112,6 +114,7 @@ pub async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
         .zip(subscribers)
         .map(|(index, (receiver, client))| spawn(receive(bench.clone(), index, receiver, client, Tally::new(totals.clone()))))
         .collect();
+
     let work = async {
         let sent = try_join_all(publishing).await?;
         bench.published.store(true, Ordering::Relaxed);
@@ -160,6 +163,7 @@ async fn publish(bench: Arc<Benchmark>, index: u64, client: Client) -> Result<Pu
             check_events(&mut events)?;
         }
     }
+
     client.flush().await?;
     let elapsed = bench.start.elapsed();
     let _ = client.close().await;
@@ -259,6 +263,7 @@ async fn receive(bench: Arc<Benchmark>, index: usize, mut receiver: Receiver, cl
             }
         }
     }
+
     if let Some(window) = &bench.window {
         window.remove_subscriber(index);
     }

@@ -167,6 +167,7 @@ impl Report {
             ]);
         }
         let mut text = table.render(style);
+
         let mut table = Table::new(&[
             ("LATENCY", Align::Left),
             (PERCENTILES[0].1, Align::Right),
@@ -184,6 +185,7 @@ impl Report {
             text.push('\n');
             text.push_str(&latencies);
         }
+
         let counts = self.counts.iter().filter(|(label, n)| *label == "lost" || *n > 0);
         let counts: Vec<String> = counts.map(|(label, n)| format!("{label} {}", format_count(*n))).collect();
         if !counts.is_empty() {

@@ -84,6 +84,7 @@ pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
         // The detached task ends when the connection closes.
         drop(spawn(echo(requests)));
     }
+
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let mut callers = Vec::new();
     for number in 0..args.callers {
@@ -92,6 +93,7 @@ pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
         client.request_timeout(&args.service, stamp::blank(args.size), timeout).await?;
         callers.push(client);
     }
+
     let start = Instant::now();
     let bench = Arc::new(Benchmark {
         schedule: Schedule::new(start, args.rate),
@@ -106,6 +108,7 @@ pub async fn run(globals: &Globals, args: RequestArgs) -> Result<(), Failure> {
     let workers: Vec<_> = workers.map(|client| spawn(send_requests(bench.clone(), client.clone()))).collect();
     let latencies = with_progress(try_join_all(workers), bench.args.msgs, || bench.succeeded.load(Ordering::Relaxed)).await?;
     let elapsed = start.elapsed();
+
     for client in callers.into_iter().chain(provider) {
         let _ = client.close().await;
     }
@@ -138,6 +141,7 @@ async fn send_requests(bench: Arc<Benchmark>, client: Client) -> Result<Latencie
             }
             None => Instant::now(),
         };
+
         Stamp { at: Duration::ZERO, number }.write(&mut text);
         let error = match client.request_timeout(&bench.args.service, &text, bench.timeout).await {
             Ok(response) if bench.args.serve && response.get().trim_matches('"') != text => {

@@ -56,6 +56,7 @@ pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
         subscribers.push((Receiver::subscribe(&client, &args.channels, idle_timeout).await?, client));
     }
     print_notice(&format!("subscribed to {}", args.channels.join(" ")));
+
     let received = Arc::new(AtomicU64::new(0));
     let receiving: Vec<_> = (1..)
         .zip(subscribers)

@@ -84,6 +84,7 @@ pub async fn select_address(at: Option<&str>, protocol: &LegacyProtocol, timeout
     if let [only] = addrs.as_slice() {
         return Ok(*only);
     }
+
     let mut last_failure = resolve_failure(&at, "no addresses found");
     for addr in addrs {
         match with_timeout(timeout, async { Ok(Async::<TcpStream>::connect(addr).await?) }).await {

@@ -30,6 +30,7 @@ pub fn find_program(explicit_path: Option<&Path>) -> Result<PathBuf, Failure> {
             Err(Failure::usage(format!("{} is not an executable file", explicit_path.display())))
         };
     }
+
     let sibling = std::env::current_exe().ok().map(|exe| exe.with_file_name(PROGRAM));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let in_path = std::env::split_paths(&path).map(|dir| dir.join(PROGRAM));

@@ -177,6 +177,7 @@ async fn bench(globals: &Globals, connect: &ConnectArgs, args: BenchArgs) -> Res
     let request = json!({ "title": "x".repeat(args.size as usize) });
     let mut latencies = Latencies::new();
     let mut stalls = 0_u64;
+
     let start = Instant::now();
     for _ in 0..args.msgs {
         let sent_at = Instant::now();
@@ -185,9 +186,11 @@ async fn bench(globals: &Globals, connect: &ConnectArgs, args: BenchArgs) -> Res
         latencies.record(latency);
         stalls += u64::from(latency >= STALL_THRESHOLD);
     }
+
     let elapsed = start.elapsed();
     let rate = args.msgs as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
     let _ = connection.close().await;
+
     let mut out = Output::new();
     if globals.json {
         let line = json!({
@@ -256,6 +259,7 @@ async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failur
         None => connection.shutdown().await?,
     }
     let pid = connection.process_id();
+
     let mut out = Output::new();
     if globals.json {
         out.text(&format!("{}\n", json!({ "process_id": pid })))?;

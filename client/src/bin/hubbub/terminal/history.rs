@@ -33,6 +33,7 @@ impl History {
         if line.trim().is_empty() || contains_secret(line) {
             return;
         }
+
         // A write error disables the history but must not end the session.
         let written = self.file.as_mut().map(|file| file.write_all(format!("{line}\n").as_bytes()));
         if matches!(written, Some(Err(_))) {
@@ -56,6 +57,7 @@ fn open_in(dir: &Path) -> io::Result<(File, Vec<String>)> {
     if excess > 0 {
         replace(&path, (lines.join("\n") + "\n").as_bytes())?;
     }
+
     let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path)?;
     // An existing file may have broader permissions.
     file.set_permissions(std::fs::Permissions::from_mode(0o600))?;

@@ -143,6 +143,7 @@ impl Inbox {
         if self.closed {
             return Poll::Pending;
         }
+
         // `Closed` is yielded only after all buffered messages and requests.
         let event = if self.pending_reconnect.is_none() { self.events.poll_next_unpin(cx) } else { Poll::Pending };
         let closed = matches!(event, Poll::Ready(None));
@@ -166,6 +167,7 @@ impl Inbox {
             }
             Poll::Ready(None) | Poll::Pending => {}
         }
+
         if let Poll::Ready(summary) = self.poll_services(cx) {
             return Poll::Ready(Incoming::Request(summary));
         }
@@ -175,6 +177,7 @@ impl Inbox {
         if let Some((event, _)) = self.pending_reconnect.take() {
             return Poll::Ready(Incoming::Event(event));
         }
+
         self.closed = closed;
         if closed { Poll::Ready(Incoming::Closed) } else { Poll::Pending }
     }

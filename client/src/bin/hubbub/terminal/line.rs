@@ -99,10 +99,12 @@ pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, Proto
     if line.trim().is_empty() {
         return Ok(Action::Empty);
     }
+
     // As on IRC, `//` escapes a leading slash.
     if let Some(text) = line.strip_prefix("//") {
         return send_to_target(&format!("/{text}"), context);
     }
+
     let word = first_word(line);
     let is_command = match context.mode {
         InputMode::Interactive => line.starts_with('/'),
@@ -119,6 +121,7 @@ pub fn parse_line(line: &str, context: ParseContext<'_>) -> Result<Action, Proto
             _ => send_to_target(line, context),
         };
     }
+
     match LocalCommand::find(word.trim_start_matches('/')) {
         Some(local) => local_action(local, line.trim_start()[word.len()..].trim(), context),
         None if context.mode == InputMode::Interactive && command_op(line).is_none() => Err(unknown_command(word)),

@@ -65,6 +65,7 @@ impl Script {
                 output = self.session.next_lines().fuse() => self.print(&output)?,
             }
         };
+
         self.session.apply(&mut outcome);
         self.worst_exit = self.worst_exit.max(outcome.exit());
         self.out.bytes(&outcome.lines)?;

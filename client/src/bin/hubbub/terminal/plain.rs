@@ -41,6 +41,7 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
     let mut signals = Signals::new([Signal::Term, Signal::Hup])
         .map_err(|e| Failure::usage(format!("cannot install signal handlers: {e}")))?
         .fuse();
+
     let (mut history, saved_lines) = History::open();
     let mut prompt = session.prompt();
     let (mut readline, mut printer) = open_editor(&prompt, saved_lines)?;
@@ -67,6 +68,7 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
                 lines.push_back(format!("/login {name} {password}"));
             }
         }
+
         while !exclusive {
             let Some(line) = lines.pop_front() else { break };
             match session.start(&line) {
@@ -78,15 +80,18 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
                 }
             }
         }
+
         if session.inbox.is_closed() {
             printer.print_line(&style.error(&session.inbox.close_error().message));
             break Exit::NoConnection;
         }
+
         let new_prompt = session.prompt();
         if new_prompt != prompt {
             readline.update_prompt(&new_prompt).map_err(terminal_error)?;
             prompt = new_prompt;
         }
+
         futures::select_biased! {
             _ = signals.next() => break Exit::Success,
             key = readline.readline().fuse() => match key {
@@ -116,6 +121,7 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
             batch = session.next_lines().fuse() => printer.print(&batch),
         }
     };
+
     let _ = readline.flush();
     drop(readline);
     session.close().await;

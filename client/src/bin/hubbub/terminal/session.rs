@@ -358,11 +358,13 @@ impl Session {
         // Otherwise, let the hub reject the command.
         let needs_token = command.requires_operator && self.client.account().is_none();
         let token = needs_token.then(|| globals.operator_token(&self.client).ok().flatten()).flatten();
+
         catch_errors(async move {
             let mut outcome = Outcome::default();
             if let Some(token) = token {
                 let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
             }
+
             let reply: Box<RawValue> = match command.op {
                 Op::Request => {
                     let timeout = globals.timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT);
@@ -373,6 +375,7 @@ impl Session {
                 }
                 _ => client.command(command.name, &command.args).await?,
             };
+
             if command.op == Op::Msg {
                 outcome.sent_direct = Some((command.text("to").to_owned(), command.text("data").to_owned()));
             }
@@ -394,6 +397,7 @@ impl Session {
                     }
                 }
             }
+
             if matches!(command.op, Op::Drain | Op::Shutdown) {
                 outcome.changes.push(Change::Draining);
             }

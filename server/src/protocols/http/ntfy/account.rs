@@ -110,6 +110,7 @@ pub fn token_arguments(caller: &Caller, body: &[u8]) -> Result<String, HttpError
         account.ok_or_else(|| HttpError::new(40101, "creating a token requires an account; log in first"))?;
     let request: TokenRequest = serde_json::from_slice(body)
         .map_err(|error| HttpError::new(40024, format!("invalid token request: {error}")))?;
+
     let mut arguments = json!({"action": "create", "of": account, "label": request.label.unwrap_or_default()});
     if let Some(seconds) = request.expires.filter(|seconds| *seconds != 0) {
         arguments["expires"] = Timestamp::from_unix_ms(seconds.saturating_mul(1000)).to_string().into();

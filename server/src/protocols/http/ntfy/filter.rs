@@ -70,6 +70,7 @@ impl FilterHandle {
             let message = format!("a filter may have at most {MAX_VALUES} tags and {MAX_VALUES} priorities");
             return Err(HttpError::new(40000, message));
         }
+
         let is_empty = filter.id.is_none()
             && filter.message.is_none()
             && filter.title.is_none()
@@ -78,6 +79,7 @@ impl FilterHandle {
         if is_empty {
             return Ok(FilterHandle::default());
         }
+
         let lease = client.lease_shared(Resource::Filters, &filter)?;
         let mut filters = FILTERS.write();
         if let Some((filter_id, (_, ref_count))) = filters.iter_mut().find(|(_, (existing, _))| *existing == filter) {
@@ -115,6 +117,7 @@ pub fn matches_filter(filter_id: u64, message: &MessageRef<'_>) -> bool {
     }
     let filters = FILTERS.read();
     let Some((filter, _)) = filters.get(&filter_id) else { return false };
+
     let fields = Fields::from_message(message);
     let matches_field =
         |expected: &Option<String>, actual: Option<&str>| expected.as_deref().is_none_or(|text| actual == Some(text));

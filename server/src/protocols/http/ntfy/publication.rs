@@ -232,6 +232,7 @@ fn build<'a>(
             return Err(HttpError::new(code, format!("{field}s are not supported by this server")));
         }
     }
+
     let mut publication = Publication { channel, ..Publication::default() };
     let mut set = |name: &str, value: &str| publication.headers.set(name, value);
     for (name, max, code) in [("title", MAX_TITLE, 40057), ("tags", MAX_TAGS, 40058)] {
@@ -251,6 +252,7 @@ fn build<'a>(
     if let Some(url) = get("click") {
         set("click", &url);
     }
+
     let mut linked_file = None;
     for (name, code) in [("icon", 40021), ("attach", 40013)] {
         let Some(url) = get(name) else { continue };
@@ -269,6 +271,7 @@ fn build<'a>(
         let file = Attachment { name, url: url.into_owned(), media_type: None, size: None, expires: None };
         set("attachment", &serde_json::to_string(&file).unwrap_or_default());
     }
+
     if let Some(text) = get("actions") {
         let actions = actions::parse(&text).map_err(|reason| HttpError::new(40018, reason))?;
         if !actions.is_empty() {
@@ -283,6 +286,7 @@ fn build<'a>(
     if let Some(sequence) = get("sequence_id") {
         set("sequence", check_sequence(&sequence)?);
     }
+
     publication.is_transient = get("cache").is_some_and(|text| !is_truthy(&text));
     if let Some(at) = get("delay") {
         if publication.is_transient {
@@ -306,6 +310,7 @@ fn build<'a>(
         };
         return Ok(publication);
     }
+
     let filename = get("filename").filter(|_| draft.may_be_file() && linked_file.is_none());
     let is_file = filename.is_some() || draft.exceeds_max_text || body.len() > MAX_TEXT && draft.may_be_file();
     let text = match (!is_file).then(|| decode_text(body)).flatten() {
@@ -315,6 +320,7 @@ fn build<'a>(
             message
         }
     };
+
     let file = publication.filename.as_deref().or(linked_file.as_deref());
     publication.text = match (text, file) {
         (Some(text), _) => text.into(),

@@ -288,6 +288,7 @@ impl StreamRequest {
             Since::Latest => replay_latest(context, subscriptions, mode)?,
         };
         command_slot.handle_outcome(client, id, outcome, server, turn);
+
         let mut stream = Stream {
             server: server.clone(),
             client: client.clone(),
@@ -368,10 +369,12 @@ impl Protocol for Stream {
             // A failed replay leaves no subscription.
             self.is_done |= self.command_slot.is_empty() && (self.is_poll || self.client.subscription_count() == 0);
         }
+
         let unread = input.unread();
         if self.kind.name != "ws" {
             return unread.len();
         }
+
         let mut used = 0;
         while let Some((decoded, length)) = self.decoder.next(&unread[used..], MAX_FRAME) {
             used += length;
@@ -416,6 +419,7 @@ impl Protocol for Stream {
             self.is_done = true;
             return;
         }
+
         self.awaits_pong = self.kind.name == "ws";
         let id = self.server.hub.channels.history.next_id(turn.now.unix_ms, 1);
         turn.write(&self.client, 0, |out| (self.kind.push_event)(Event::with_cursor(id, "keepalive", &self.topics), out));

@@ -161,6 +161,7 @@ impl Coordinator {
                 _ => LineOutcome::Invalid("get_cid must be sent first"),
             };
         };
+
         let id = active.report.id;
         let event = match line {
             Line::GetCid => return LineOutcome::Invalid("an id was already assigned"),
@@ -337,6 +338,7 @@ impl Coordinator {
         run.ended.push(report.clone());
         let effect = Effect::Publish(key, client_channel(run, report.id), Event::Ended(report));
         self.effects.push_back(effect);
+
         self.activate_queued(now);
         if self.run.as_ref().is_some_and(|run| run.active.is_empty()) {
             self.finish_run(key, now);

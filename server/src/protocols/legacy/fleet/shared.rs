@@ -189,6 +189,7 @@ impl Fleet {
         if let Err(error) = self.authorize(&member) {
             return log::warn!(run = report.run.as_str(); "fleet report not stored: {error}");
         }
+
         // Make the channel permanent so that its history retains recent reports.
         let created = (!self.server.hub.channels.metadata.is_permanent(REPORTS_CHANNEL)).then(|| {
             let topic = Some("the reports of test fleets".to_owned());
@@ -200,6 +201,7 @@ impl Fleet {
             )
         });
         self.publish(&member, REPORTS_CHANNEL, &report.to_json(), turn);
+
         let data_dir = self.data_dir.clone();
         // The task holds `member`, so the client's socket counts as open and shutdown waits for the
         // report to be written.

@@ -74,6 +74,7 @@ impl Connection {
                 pending.batch.begin(topic, &TOPICS, &self.caller, server, turn).and(message)
             };
         }
+
         if incoming.qos == 2 {
             let unreleased = self.session.state.lock().unreleased_packet_ids.len();
             if self.session.fence.is_some() && unreleased >= UNCHARGED_PACKET_IDS {
@@ -81,11 +82,13 @@ impl Connection {
             }
             self.session.state.lock().unreleased_packet_ids.insert(packet_id);
         }
+
         let PendingPublishes { batch, acks, receipt } = pending;
         if incoming.qos > 0 {
             acks.push((if incoming.qos == 1 { PUBACK } else { PUBREC }, packet_id));
             receipt.get_or_insert_default();
         }
+
         let published = match message {
             Ok(message) if incoming.retain => {
                 turn.record_command();
@@ -168,6 +171,7 @@ impl Connection {
                 self.release_packet_id(*packet_id);
             }
         }
+
         let Some(receipt) = pending.receipt.take() else { return Ok(()) };
         for (kind, packet_id) in pending.acks.drain(..) {
             self.responses.push(match &published {

@@ -84,6 +84,7 @@ pub fn commit(sql: &mut dyn Sql, writes: &[SessionWrite], limits: &Limits) -> Re
     for (session, encoded) in &updated {
         queues.entry(*session).or_default().update.push((&encoded.key, &encoded.metadata));
     }
+
     let deleted = session_queue::write(sql, &queues, |session, occupancy, job| {
         let fits = has_capacity(occupancy, job.bytes(), limits);
         if !fits {
@@ -91,12 +92,14 @@ pub fn commit(sql: &mut dyn Sql, writes: &[SessionWrite], limits: &Limits) -> Re
         }
         fits
     })?;
+
     if !deleted.is_empty() {
         redeliver_orphans(sql, writes, &payloads, &deleted, limits)?;
     }
     if !full.is_empty() {
         report_dropped(sql, writes, full)?;
     }
+
     for (fence, changes) in deletions {
         if !sessions::apply(sql, fence, changes)? {
             stale_tokens.insert(fence.token);

@@ -230,6 +230,7 @@ impl Mqtt {
         if targets.is_empty() {
             return 0;
         }
+
         let messages = queueable_messages(batch);
         // Only MQTT publishers have a receipt, because other protocols give no guarantees about
         // sessions.
@@ -264,6 +265,7 @@ impl Mqtt {
             }
             false
         });
+
         let offline = targets.iter().filter(|target| !self.is_connected_to_peer(&target.session)).count();
         // Copies that were sent immediately are usually acknowledged before they need to be stored.
         let must_store = !targets.is_empty() || connected.iter().any(|session| session.is_backed_up());

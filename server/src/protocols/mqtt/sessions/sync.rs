@@ -176,6 +176,7 @@ impl SyncTask {
                 SessionWrite::Progress(..) | SessionWrite::Redeliver(_) => false,
                 SessionWrite::Change(.., hold) => hold.is_some(),
             });
+
             let writes = Arc::new(Mutex::new(writes));
             let (shared, hub) = (writes.clone(), mqtt.server.hub.clone());
             let work = move |sql: &mut dyn Transaction| commit(sql, &shared.lock(), &hub.limits);
@@ -339,9 +340,11 @@ impl SyncTask {
             }
             runtime.writer.yield_if_needed(&mut turn).await;
         }
+
         self.cursor = changes.cursor;
         mqtt.update_index(|index| index.advance(changes.cursor.version, changes.is_snapshot));
         *mqtt.index_expiry.lock() = expiry;
+
         for Backlog { key, overflow_token, .. } in &backlogs {
             let session = SessionKey::parse(key).and_then(|key| mqtt.connected_session(key));
             if let Some(session) =
@@ -513,6 +516,7 @@ impl SyncTask {
             let connected = mqtt.connected.lock().values().filter(|session| session.fence.is_some()).count();
             *count > connected && mqtt.opening.load(Ordering::Relaxed) == 0
         };
+
         let with_since = |(holder, _): (Arc<str>, usize)| {
             let since = self.missing_holders.get(&holder).copied().unwrap_or(now);
             (holder, since)

@@ -99,6 +99,7 @@ pub async fn run(
     let fds_per_client = if args.processes { FDS_PER_PROCESS } else { 1 };
     raise_fd_limit(args.clients * fds_per_client)?;
     let server = server.await?;
+
     let completed = AtomicU64::new(0);
     let start = Instant::now();
     let run_clients = async {
@@ -120,10 +121,12 @@ pub async fn run(
         }
         (request_latencies, completion_times, succeeded, failures)
     };
+
     let (request_latencies, completion_times, succeeded, failures) =
         with_progress(run_clients, args.clients, || completed.load(Ordering::Relaxed)).await;
     let (clients, processes) = (args.clients, args.processes);
     let report = Report { clients, processes, elapsed: start.elapsed(), request_latencies, completion_times, succeeded, failures };
+
     let mut out = Output::new();
     if globals.json {
         out.text(&format!("{}\n", report.json()))?;

@@ -125,6 +125,7 @@ fn addr_suffix(at: Option<SocketAddr>) -> String {
 pub fn status(globals: &Globals, at: Option<SocketAddr>) -> Result<Exit, Failure> {
     let servers = find_servers_at(globals, at);
     let now = Local::now();
+
     let mut out = Output::new();
     if globals.json {
         let mut entries = servers.iter().map(|server| server.json(now));
@@ -154,6 +155,7 @@ pub async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), F
         let message = servers.first().map_or_else(not_running, RunningServer::unmanaged_message);
         return Err(Failure::new(Exit::Rejected, message));
     };
+
     let pid = server.run_file.ready.pid;
     let target = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a running process has a valid pid");
     // The pid file was locked a moment ago, so the pid still belongs to this server.
@@ -162,6 +164,7 @@ pub async fn shutdown(globals: &Globals, at: Option<SocketAddr>) -> Result<(), F
     })?;
     let timeout = globals.timeout.unwrap_or(SHUTDOWN_TIMEOUT);
     wait_for_exit(server.process, pid, timeout).await?;
+
     let mut out = Output::new();
     if globals.json {
         out.text(&format!("{}\n", json!({ "ended": true, "pid": pid, "address": server.addr })))?;

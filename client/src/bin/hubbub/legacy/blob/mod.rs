@@ -114,6 +114,7 @@ pub async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failure> {
     let framing = if args.bare { Framing::Bare } else { Framing::LengthPrefixed };
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let server = async { Ok(Endpoint { addr: select_address(at, &BLOB, timeout).await?, framing, timeout }) };
+
     match args.command {
         BlobCommand::Factor { number } => send_and_print(globals, &server.await?, Request::Factor(number)).await,
         BlobCommand::Palindrome { text } => send_and_print(globals, &server.await?, Request::Palindrome(text.join(" "))).await,
@@ -149,6 +150,7 @@ async fn send_and_print(globals: &Globals, server: &Endpoint, request: Request) 
     if let Some(failure) = wire::parse_error(&response) {
         return Err(failure);
     }
+
     let mut out = Output::new();
     if globals.json {
         out.json(&RawValue::from_string(response).expect("the response was validated as JSON"))?;

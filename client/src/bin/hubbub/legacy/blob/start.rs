@@ -84,6 +84,7 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
     if let Some(server) = find_servers(globals).first() {
         return Err(already_running(server));
     }
+
     let timeout = globals.timeout.unwrap_or(STARTUP_TIMEOUT);
     let program = find_program(args.hubbubd.as_deref())?;
     let data_dir = match &globals.data_dir {
@@ -98,16 +99,19 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
         .mode(0o700)
         .create(&data_dir)
         .map_err(|error| path_failure(&data_dir, error))?;
+
     let _lock = acquire_start_lock(&data_dir.join(LOCK_FILE), timeout).await?;
     if let Some(server) = find_servers(globals).first() {
         return Err(already_running(server));
     }
+
     let (ready_file, log_path) = (data_dir.join(READY_FILE), data_dir.join(LOG_FILE));
     match fs::remove_file(&ready_file) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(path_failure(&ready_file, error)),
         _ => {}
     }
     let log = rotate_log(&log_path).map_err(|error| path_failure(&log_path, error))?;
+
     let mut command = detached_command(&program, log).map_err(|error| path_failure(&log_path, error))?;
     let protocol = at.map_or(BLOB.to_owned(), |addr| format!("{BLOB}={addr}"));
     command.args(["--name", BLOB, "--cluster", BLOB, "--legacy", &protocol]);
@@ -122,6 +126,7 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
         command.arg("--run-dir").arg(run_dir);
     }
     command.current_dir(&data_dir);
+
     let mut child = command.spawn().map_err(|error| path_failure(&program, error))?;
     let failure = match wait_until_ready(&mut child, &ready_file, timeout).await {
         Ok(info) => return print_started(globals, &info, &log_path),

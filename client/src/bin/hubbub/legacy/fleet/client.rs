@@ -75,6 +75,7 @@ pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Resul
     let dir = create_work_dir(&parent, &plan)?;
     let mut writer = WriterProcess::spawn(&dir, &plan)?;
     let result = run_test(globals, at, &args, &plan, &mut writer, &mut signals).await;
+
     // Stop the writer before removing its directory, whatever the result.
     match writer.kill().await {
         Ok(()) => drop(dir),
@@ -85,6 +86,7 @@ pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Resul
             }
         }
     }
+
     let summary = result?;
     let mut out = Output::new();
     if globals.json {
@@ -166,6 +168,7 @@ async fn run_test(
     plan.check_feasible(trial_time).map_err(local_error)?;
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let coordinator = interruptible(signals, Coordinator::connect(at, timeout)).await??;
+
     let mut session = Session {
         plan,
         quiet: args.quiet,
@@ -207,6 +210,7 @@ impl Session<'_> {
         self.coordinator.send("ready").await?;
         self.next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
         self.wait_for_run_tests(signals, timeout).await?;
+
         self.coordinator.send("start").await?;
         self.coordinator.stage = Stage::Writing;
         let mut monitor = writer.start_writing().await?;
@@ -214,12 +218,14 @@ impl Session<'_> {
         let runtime = humantime::format_duration(self.plan.runtime);
         self.log(&format!("started: writing to {} for {runtime}", writer.dir.display()));
         let elapsed = self.supervise_writer(writer, signals, &mut monitor, started).await?;
+
         // Send a final sample if there has been none yet. Otherwise skip it if it covers less than
         // half an interval, because the coordinator weights all samples equally.
         if self.memory_samples.is_empty() || monitor.time_since_last_sample() >= STATS_INTERVAL / 2 {
             self.send_stats(&mut monitor, started).await?;
         }
         let cpu = monitor.average_cpu(elapsed).map_err(monitor_error)?;
+
         interruptible(signals, writer.finish()).await??;
         self.coordinator.send("done").await?;
         self.wait_for_close(signals, timeout).await?;
@@ -342,6 +348,7 @@ impl Session<'_> {
                 next_redraw = now + REFRESH_INTERVAL;
                 self.draw_progress(now - started);
             }
+
             let due = deadline.min(self.next_heartbeat).min(next_stats).min(next_redraw);
             let event = {
                 select_biased! {

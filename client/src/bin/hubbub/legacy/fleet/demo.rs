@@ -60,6 +60,7 @@ pub async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
     // Validate the longest-running client's plan before starting any process.
     let (_, chunk, file) = CLIENTS[CLIENTS.len() - 1];
     Plan::new(args.runtime, chunk.into(), file.into()).map_err(local_error)?;
+
     let mut signals = stop_signals()?;
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     // The path must be absolute because the hub runs with a different working directory.
@@ -67,6 +68,7 @@ pub async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
     let dir = created.map_err(|error| {
         local_error(format!("cannot write in {}: {error}; choose another directory with --dir", parent.display()))
     })?;
+
     let mut children = Vec::new();
     let result = run_demo(&args, dir.path(), &mut children, &mut signals).await;
     // Stop the children in reverse order, so that the hub outlives its clients.
@@ -74,6 +76,7 @@ pub async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
         terminate(child).await;
     }
     drop(dir);
+
     let report = result?;
     let mut out = Output::new();
     if globals.json {
@@ -104,11 +107,13 @@ async fn run_demo(
         .get("fleet")
         .ok_or_else(|| local_error("this hubbubd does not support the fleet protocol"))?
         .to_string();
+
     let options = Options::new(hub.client_addr.to_string()).agent("hubbub legacy fleet demo");
     let client = options.reconnect(false).follow_redirects(false).connect().await?;
     let events = client.subscribe([ALL_CHANNELS]).await?;
     let hub_addr = hub.client_addr;
     print_notice(&format!("coordinator listening on {fleet_addr}; follow its events with: hubbub -s {hub_addr} sub '{ALL_CHANNELS}'"));
+
     let mut monitor = RunMonitor { events, rows: Vec::new(), report: None };
     let mut client_stderrs = Vec::new();
     for (fraction, chunk, file) in CLIENTS {
@@ -123,6 +128,7 @@ async fn run_demo(
         client_stderrs.push(child.stderr.take());
         children.push(child);
     }
+
     let deadline = Instant::now() + args.runtime + TIMEOUT;
     let mut status_area = StatusArea::new(true);
     let mut last_draw = None;
@@ -151,6 +157,7 @@ async fn run_demo(
         }
     };
     status_area.clear();
+
     if !matches!(report, Err(Abort::Signal(_))) {
         let outputs = join_all(client_stderrs.into_iter().flatten().map(|mut stderr| async move {
             let mut text = String::new();

@@ -58,6 +58,7 @@ pub async fn run(globals: &Globals, args: FleetArgs) -> Result<(), Failure> {
     if let (Some(hint), Some(_)) = (hint, &args.at) {
         return Err(Failure::usage(format!("--at only applies to fleet client; {hint}")));
     }
+
     match args.command {
         FleetCommand::Client(inner) => client::run(globals, args.at.as_deref(), inner).await,
         FleetCommand::Demo(args) => demo::run(globals, args).await,

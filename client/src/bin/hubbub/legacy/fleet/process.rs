@@ -50,6 +50,7 @@ impl WriterProcess {
         command.args(["legacy", "fleet", "writer"]).arg(dir.path());
         command.args([plan.chunk_bytes(), plan.file_bytes(), plan.runtime_us()].map(|number| number.to_string()));
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).kill_on_drop(true);
+
         let mut child = command.spawn().map_err(spawn_error)?;
         let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
             return Err(local_error("cannot start the writer: missing stdin or stdout pipe"));

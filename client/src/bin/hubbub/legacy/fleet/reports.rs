@@ -53,6 +53,7 @@ pub async fn report(globals: &Globals, args: ReportArgs) -> Result<(), Failure> 
             },
         ));
     };
+
     let mut out = Output::new();
     if globals.json {
         out.json(&raw)?;
@@ -72,6 +73,7 @@ pub async fn runs(globals: &Globals, _: RunsArgs) -> Result<(), Failure> {
         }
         return out.flush();
     }
+
     let mut table = Table::new(&[
         ("RUN", Align::Left),
         ("STARTED", Align::Left),

@@ -57,6 +57,7 @@ pub fn run(args: &WriterArgs) -> Result<(), Failure> {
         let message = "the writer requires an empty directory created by `hubbub legacy fleet client`";
         return Err(Failure::usage(message));
     }
+
     // Install the cleanup handler before requesting the parent-death signal.
     let signal_handler = spawn_signal_handler(args.dir.clone());
     // The parent's death is detected by this signal or by EOF on stdin, whichever comes first. EOF
@@ -64,6 +65,7 @@ pub fn run(args: &WriterArgs) -> Result<(), Failure> {
     let death_signal = set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
     signal_handler.and(death_signal.map_err(io::Error::from))
         .map_err(|error| Failure::usage(format!("cannot monitor the parent process: {error}")))?;
+
     let mut writer = Writer::new(args);
     let mut stdin = io::stdin().lock();
     let result = (|| {
@@ -72,11 +74,13 @@ pub fn run(args: &WriterArgs) -> Result<(), Failure> {
         let elapsed = started.elapsed();
         writer.discard_trial()?;
         report(&format!("trial {}", elapsed.as_micros()))?;
+
         let mut line = String::new();
         if stdin.read_line(&mut line)? == 0 {
             return Ok(());
         }
         drop(stdin);
+
         let started = Instant::now();
         let acks = spawn_ack_reader(args.dir.clone())?;
         writer.write_until(started + Duration::from_micros(args.runtime), &acks)?;
@@ -85,6 +89,7 @@ pub fn run(args: &WriterArgs) -> Result<(), Failure> {
         while acks.recv().is_ok() {}
         Ok(())
     })();
+
     if let Err(error) = result {
         let message = writer.describe_error(&error);
         // The parent also removes the directory, but it may already have exited.

@@ -41,6 +41,7 @@ fn parse_response(bytes: &[u8]) -> Result<Points, RequestError> {
     if bytes.is_empty() {
         return Err(RequestError::Closed);
     }
+
     for (index, byte) in bytes.iter().enumerate().take(RESPONSE_LEN) {
         let expected = match index {
             0..RANDOM_START => PREFIX[index],
@@ -58,6 +59,7 @@ fn parse_response(bytes: &[u8]) -> Result<Points, RequestError> {
         }
         _ => return protocol_error(format!("received more than the {RESPONSE_LEN} bytes of a points response")),
     }
+
     let mut random = [0; RANDOM_LEN];
     random.copy_from_slice(&bytes[RANDOM_START..RANDOM_END]);
     let [a, b] = decode_points(&random);

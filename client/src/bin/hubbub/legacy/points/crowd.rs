@@ -139,6 +139,7 @@ pub async fn run_load(
         let _guard = InFlightGuard::new(&in_flight, &peak);
         fetch_points(addr, timeout).await.map(|_| start.elapsed())
     };
+
     let mut result = LoadResult::new(clients);
     let start = Instant::now();
     let mut running: FuturesUnordered<_> = (0..concurrency.min(clients)).map(|_| client()).collect();
@@ -154,6 +155,7 @@ pub async fn run_load(
             running.push(client());
         }
     }
+
     result.elapsed = start.elapsed();
     result.peak_concurrency = peak.get();
     result

@@ -71,9 +71,11 @@ pub async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failure> {
     if let Some(clients) = args.clients {
         return load_test(globals, &args, clients).await;
     }
+
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let addr = select_address(args.at.as_deref(), &POINTS, timeout).await?;
     let points = answer::fetch_points(addr, timeout).await.map_err(|error| error.into_failure(addr))?;
+
     let mut out = Output::new();
     if globals.json {
         let bytes: String = points.bytes.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -92,6 +94,7 @@ async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result
     let timeout = globals.timeout.unwrap_or(LOAD_TEST_TIMEOUT);
     let mut svg = args.svg.as_deref().map(open_plot_file).transpose()?;
     let addr = select_address(args.at.as_deref(), &POINTS, timeout).await?;
+
     let mut servers = vec![ServerResult {
         name: format!("the server at {addr}"),
         result: measure(addr, clients, concurrency, timeout).await,
@@ -102,11 +105,13 @@ async fn load_test(globals: &Globals, args: &PointsArgs, clients: u64) -> Result
         let result = measure(blocking.addr(), clients, concurrency, timeout).await;
         servers.push(ServerResult { name: format!("blocking, backlog {BACKLOG}"), result });
     }
+
     let report = Report { clients, concurrency, timeout, servers };
     if let (Some(file), Some(path)) = (&mut svg, &args.svg) {
         let written = file.set_len(0).and_then(|()| file.write_all(plot::draw(&report).as_bytes()));
         written.map_err(|error| write_failure(path, error))?;
     }
+
     let mut out = Output::new();
     if globals.json {
         out.text(&format!("{}\n", report.json()))?;

@@ -66,6 +66,7 @@ impl Report {
             ]);
         }
         text.push_str(&table.render(style));
+
         let mut table = Table::new(&[
             ("LATENCY, CONNECT TO CLOSE", Align::Left),
             ("P50", Align::Right),
@@ -80,6 +81,7 @@ impl Report {
         }
         text.push('\n');
         text.push_str(&table.render(style));
+
         if self.servers.len() > 1 {
             text.push_str(&format!(
                                 "\nThe blocking server serves one client at a time, with a backlog of {BACKLOG}. Further \

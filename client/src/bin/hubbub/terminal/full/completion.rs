@@ -176,6 +176,7 @@ impl<'a> Word<'a> {
             .find(|(_, c)| c.is_whitespace())
             .map_or(0, |(pos, c)| pos + c.len_utf8());
         let end = after.find(char::is_whitespace).map_or(line.len(), |pos| cursor + pos);
+
         let is_command = line.starts_with('/') && !line.starts_with("//");
         let context = if !is_command {
             WordContext::Text
@@ -297,6 +298,7 @@ fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -
         (None, None) => None,
     });
     found.sort_by_key(|command| !command.has_name(prefix));
+
     let mut candidates = Vec::with_capacity(found.len());
     for command in found {
         let matched_alias = alias(command).filter(|_| rank(prefix, command.name) != Some(0));

@@ -171,6 +171,7 @@ fn parse_with_locations(text: &str, location: impl Fn(usize, usize) -> String) -
         let (line, column) = settings::position(text, offset);
         errors.push((offset, format!("{}: {message}", location(line, column))));
     };
+
     let mut config = Config::default();
     match settings::parse(text) {
         Err((offset, message)) => report(offset, message),
@@ -187,6 +188,7 @@ fn parse_with_locations(text: &str, location: impl Fn(usize, usize) -> String) -
             }
         }
     }
+
     if errors.is_empty() {
         return Ok(config);
     }

@@ -119,6 +119,7 @@ impl Draft {
             }
             (Some(index), false) => index - 1,
         };
+
         let Some(line) = history.len().checked_sub(next + 1).and_then(|n| history.get(n)) else { return };
         let stashed = match self.browsing.take() {
             // Keep the stashed draft, unless the recalled line was edited and so replaces it.

@@ -130,6 +130,7 @@ pub fn expanded(raw: &str) -> HighlightedText {
             }
         }
     }
+
     if let Some(more) = lines.checked_sub(MAX_EXPANDED_LINES).filter(|more| *more > 0) {
         out.text.push('\n');
         out.push(&format!("… {more} more line{}", if more == 1 { "" } else { "s" }), Highlight::Punctuation);
@@ -291,6 +292,7 @@ impl<'a> FoldWriter<'a> {
             value = lexer;
             (kind, token) = lexer.next()?;
         }
+
         let remaining = limit.checked_sub(self.columns)?;
         if let Some(end) = self.try_write_full(value.pos, limit) {
             return Some(end);
@@ -302,6 +304,7 @@ impl<'a> FoldWriter<'a> {
             self.write_scalar(kind, token, remaining.min(MAX_SCALAR_COLUMNS));
             return Some(lexer.pos);
         }
+
         let contents_start = lexer.pos;
         let members = lexer.skip_members();
         // Unless this is the last member, leave half of the remaining width for those that follow.
@@ -309,6 +312,7 @@ impl<'a> FoldWriter<'a> {
         if depth < MAX_FOLDED_DEPTH && budget > TAIL_COLUMNS {
             return Some(self.write_container(token, contents_start, self.columns + budget, depth + 1));
         }
+
         let piece = format!("{token}…{members}{}", if token == "{" { "}" } else { "]" });
         if width(&piece) > remaining {
             return None;

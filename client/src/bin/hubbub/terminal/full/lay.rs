@@ -101,6 +101,7 @@ fn push_message(message: &ChatMessage, entry: &Entry, options: &LayoutOptions<'_
         ..=DEFAULT_PRIORITY if message.mention => options.theme.mention,
         priority => options.theme.priority(priority),
     };
+
     let mut body = message_body(message, entry.expanded, options.theme);
     let mut head = Head { name: sanitize_line(&message.from).into_owned(), name_style };
     if !json::is_structured(message.data.get()) && body.text.starts_with(ACTION_PREFIX) {
@@ -108,6 +109,7 @@ fn push_message(message: &ChatMessage, entry: &Entry, options: &LayoutOptions<'_
         body.spans.insert(0, (0..head.name.len(), name_style));
         head = Head { name: "*".to_owned(), name_style: options.theme.notice };
     }
+
     if !message.prefix.is_empty() {
         body.prepend(&sanitize_line(&message.prefix), text_style.add_modifier(Modifier::BOLD));
     }
@@ -183,6 +185,7 @@ fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> Body {
         let spans = spans.map(|(range, token)| (range.clone(), style(*token))).collect();
         return Body { text: highlighted.text[..end].to_owned(), spans, truncated_bytes: highlighted.text.len() - end };
     }
+
     let text = message.text();
     let max_bytes = if expanded { MAX_EXPANDED_BYTES } else { MAX_FOLDED_BYTES };
     let end = floor_boundary(&text, max_bytes);
@@ -202,11 +205,13 @@ fn push_rows(head: &Head, body: &Body, style: Style, entry: &Entry, options: &La
     let max_rows = if entry.expanded { MAX_EXPANDED_ROWS } else { MAX_FOLDED_ROWS };
     let visible = if ranges.len() > max_rows { max_rows - 1 } else { ranges.len() };
     let matches = search_matches(&body.text, options);
+
     for (index, range) in ranges.iter().take(visible).enumerate() {
         let mut segments = if index == 0 { first.clone() } else { rest.clone() };
         push_segments(&body.text, range.clone(), style, &body.spans, (&matches, options.theme.search_match), &mut segments);
         rows.push(Row { segments, entry_id: None });
     }
+
     let hidden = ranges.len() - visible;
     if hidden > 0 || body.truncated_bytes > 0 {
         let hint = match (hidden, body.truncated_bytes, entry.expanded) {
@@ -237,6 +242,7 @@ fn gutters(head: &Head, time: &str, options: &LayoutOptions<'_>) -> (Vec<Segment
         let blank = " ".repeat(width(time) + 1 + NAME_COLUMNS);
         return (first, vec![(blank, plain), (" │ ".to_owned(), dim)]);
     }
+
     let mut first = Vec::new();
     if options.width >= 30 {
         first.push((format!("{time} "), options.theme.time));

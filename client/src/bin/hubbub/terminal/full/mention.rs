@@ -20,6 +20,7 @@ pub fn mentions_any(raw: &str, words: &[String]) -> bool {
     if !raw.starts_with('"') || !words.iter().any(|word| find_ignore_case(raw, word, 0).is_some()) {
         return false;
     }
+
     // Unescape before checking word boundaries, because the preceding character may be part of an
     // escape sequence.
     let Some(text) = wire::parse_string(raw) else { return false };

@@ -56,6 +56,7 @@ fn score(query: &[char], item: &str) -> Option<i32> {
     let chars: Vec<char> = item.chars().collect();
     let bonuses: Vec<i32> = (0..chars.len()).map(|index| position_bonus(&chars, index)).collect();
     let chars: Vec<char> = chars.into_iter().map(fold_case).collect();
+
     // `ends[i]` is the best score for the query so far with its last character matched at `i`.
     let mut ends: Vec<Option<i32>> = Vec::new();
     for (query_index, expected) in query.iter().enumerate() {
@@ -74,6 +75,7 @@ fn score(query: &[char], item: &str) -> Option<i32> {
         }
         ends = next_ends;
     }
+
     let best = if query.is_empty() { Some(0) } else { ends.into_iter().flatten().max() };
     let exact_bonus = if chars == query { points::EXACT } else { 0 };
     best.map(|best| best + exact_bonus)

@@ -216,6 +216,7 @@ impl StateFile {
         if lines.is_empty() && !self.servers.is_empty() {
             return Err(io::Error::other("state exceeds the size limit"));
         }
+
         lines.reverse();
         Ok([START, &lines.join(&b",\n"[..]), END].concat())
     }
@@ -245,6 +246,7 @@ fn update_file(dir: &Path, entry: ServerEntry) -> io::Result<()> {
             _ => return Err(e),
         }
     }
+
     let path = dir.join(FILE_NAME);
     let mut file = match read_file(dir)? {
         Some(file) => file,

@@ -73,11 +73,13 @@ pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>)
     let configure = |options: hubbub_client::Options| options.direct_messages(true).queue_capacity(QUEUE_CAPACITY).idle_timeout(IDLE_TIMEOUT);
     let client = globals.connect_with(OnDisconnect::Reconnect, configure).await?;
     let session = Session::new_full_screen(client, &globals);
+
     let (store, saved) = StateStore::open(&globals.server);
     let (channels, cli_channels) = startup_channels(&config, join, &saved)?;
     let name = |pattern: &Pattern| pattern.as_str().to_owned();
     let cli_channel = cli_channels.last().map(name);
     let initial_labels = cli_channel.into_iter().chain(saved.active.clone()).chain(channels.first().map(name)).collect();
+
     let theme = Theme::new(config.theme, |name| std::env::var(name).ok());
     let screen_options = ScreenOptions { mouse: config.mouse, title: config.title };
     let mut app = App::new(config, theme, identity(&session), now());
@@ -85,6 +87,7 @@ pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>)
     app.restore_anonymous(&saved.anonymous);
     let (history, input_history) = History::open();
     app.input_history = input_history;
+
     let screen = Screen::open(screen_options).map_err(terminal_error)?;
     let mut event_loop = EventLoop {
         app,
@@ -107,8 +110,10 @@ pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>)
         next_frame_at: Instant::now(),
     };
     event_loop.join(channels);
+
     let result = event_loop.run().await;
     event_loop.save_state();
+
     let EventLoop { app, session, screen, queued_lines, exclusive_line, .. } = event_loop;
     let close_error = session.inbox.close_error();
     drop(screen);
@@ -119,6 +124,7 @@ pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>)
     for (line, ..) in queued_lines.iter().filter(|(line, ..)| !contains_secret(line)) {
         print_notice(&format!("not sent: {line}"));
     }
+
     if !app.closed {
         session.close().await;
     }
@@ -236,6 +242,7 @@ impl EventLoop {
             if self.dirty && Instant::now() >= self.next_frame_at {
                 self.draw()?;
             }
+
             let frame = if self.dirty { Timer::at(self.next_frame_at) } else { Timer::never() };
             futures::select_biased! {
                 _ = self.signals.recv().fuse() => return Ok(()),
@@ -399,6 +406,7 @@ impl EventLoop {
             Execution::Exclusive(outcome) => (true, outcome),
             Execution::Concurrent(outcome) => (false, outcome),
         };
+
         // `/query` switches conversations immediately, whereas `/join` waits for the hub's
         // confirmation.
         let new_target = self.session.target().filter(|new| Some(*new) != target.as_ref()).cloned();
@@ -427,6 +435,7 @@ impl EventLoop {
         if let Some(user) = &completed.outcome.closed_direct {
             self.app.close_direct(user);
         }
+
         let added = self.sync_channels();
         if completed.exclusive {
             self.exclusive = false;
@@ -437,6 +446,7 @@ impl EventLoop {
                 self.app.switch_after_command(&completed.source, target.as_ref(), added);
             }
         }
+
         let Outcome { lines, failures, sent_direct, .. } = completed.outcome;
         // A line that was started offline and failed was certainly not sent.
         let is_in_doubt = |failure: &Failure| matches!(failure.exit, Exit::Timeout | Exit::NoConnection);

@@ -149,12 +149,14 @@ fn replace_unprintable(text: &str, keep_breaks: bool, mut replace: impl FnMut(ch
                 None
             }
         };
+
         let Some(reason) = reason else {
             if let Some(out) = &mut out {
                 out.push(ch);
             }
             continue;
         };
+
         let out = out.get_or_insert_with(|| {
             let mut out = String::with_capacity(text.len() + 16);
             out.push_str(&text[..pos]);

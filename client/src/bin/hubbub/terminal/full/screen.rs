@@ -73,12 +73,14 @@ impl Screen {
             let size = self.terminal.size()?;
             self.terminal.resize(Rect::from((Position::ORIGIN, size)))?;
         }
+
         let mut layout = None;
         self.terminal.draw(|frame| layout = Some(view::draw(app, frame)))?;
         execute!(self.terminal.backend_mut(), EndSynchronizedUpdate)?;
         if let Some(layout) = layout {
             app.last_frame = layout;
         }
+
         let title = sanitize_line(&app.title()).into_owned();
         if self.options.title && title != self.title {
             execute!(self.terminal.backend_mut(), SetTitle(&title))?;
@@ -203,6 +205,7 @@ mod tests {
         command.env(CHILD_ENV, "1");
         let mut child = pair.slave.spawn_command(command).unwrap();
         drop(pair.slave);
+
         let mut output = pair.master.try_clone_reader().unwrap();
         let (mut written, mut chunk) = (Vec::new(), [0; 4096]);
         // On Linux, reading from a closed pseudo-terminal fails instead of returning end of file.
@@ -210,6 +213,7 @@ mod tests {
             written.extend_from_slice(&chunk[..n]);
         }
         assert!(!child.wait().unwrap().success());
+
         let written = String::from_utf8_lossy(&written);
         let offset_of = |part: &str| written.find(part).unwrap_or_else(|| panic!("no {part:?} in {written:?}"));
         let (entered, restored) = (offset_of("\x1b[?1049h"), offset_of("\x1b[?1049l"));

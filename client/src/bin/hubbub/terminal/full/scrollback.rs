@@ -88,6 +88,7 @@ impl Scrollback {
             }
             let max_seq = self.max_fetched_seq.entry(key.0.clone()).or_default();
             *max_seq = key.1.max(*max_seq);
+
             let entry = self.new_entry(timestamp, kind);
             // Compare only with messages, because notices use the local clock rather than the
             // hub's.

@@ -90,6 +90,7 @@ impl Theme {
         if choice == ThemeChoice::None || !var("NO_COLOR").is_empty() || term == "dumb" {
             return Theme::monochrome();
         }
+
         let light = match choice {
             ThemeChoice::Light => true,
             ThemeChoice::Auto => is_light(&var("COLORFGBG")),

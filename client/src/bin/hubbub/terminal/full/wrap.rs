@@ -72,6 +72,7 @@ fn break_ascii_row(text: &str, start: usize, width: usize) -> Option<(usize, Opt
     {
         return None;
     }
+
     let words_end = |part: &[u8]| part.iter().rposition(|b| *b != b' ').map(|pos| start + pos + 1);
     let row_end = start + width;
     if overflow == b' ' {

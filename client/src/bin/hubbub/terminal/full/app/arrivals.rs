@@ -49,6 +49,7 @@ impl App {
     fn handle_message(&mut self, message: Message) {
         let Some(index) = self.find_channel(&message.channel) else { return };
         self.last_channel_index = index;
+
         let timestamp = parse_timestamp(&message.at);
         let is_wildcard = self.conversations[index].name() != message.channel;
         let channel = is_wildcard.then(|| message.channel.as_str().into());
@@ -59,6 +60,7 @@ impl App {
             ..DEFAULT_PRIORITY => Urgency::Low,
             _ => Urgency::Normal,
         };
+
         let is_visible = self.is_visible(index);
         self.conversations[index].push_message(timestamp, message, is_visible);
         if !own {
@@ -171,6 +173,7 @@ impl App {
             Event::Reconnected { .. } => self.handle_reconnect(),
             _ => {}
         }
+
         if let Some(text) = show::event(&event, Style::PLAIN) {
             let (now, text) = (self.now, text.trim_start_matches("* ").to_owned());
             self.update_hub_and_active(|conversation| conversation.push_notice(now, text.clone()));
@@ -190,11 +193,13 @@ impl App {
         let lost_at = self.connection.lost_at.take().unwrap_or(self.now);
         let now = self.now;
         let seconds = (now - lost_at) as f64 / 1000.0;
+
         // Direct messages cannot be replayed.
         let is_direct = |c: &&mut super::Conversation| matches!(c.kind, ConversationKind::Direct(_) | ConversationKind::Anonymous);
         for conversation in self.conversations.iter_mut().filter(is_direct) {
             conversation.push_gap(now, format!("offline for {seconds:.1} s; messages sent meanwhile were lost"));
         }
+
         self.invalidate_topics();
         self.poll_times = super::asking::PollTimes::default();
         if let Some(away) = &self.away {

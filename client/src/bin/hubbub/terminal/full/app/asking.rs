@@ -118,6 +118,7 @@ impl App {
         let now = self.now;
         self.flash.take_if(|(_, until)| *until < now);
         self.enforce_memory_limit();
+
         if let Some(idle) = self.config.away_after {
             let idle = i64::try_from(idle.as_millis()).unwrap_or(i64::MAX);
             if self.away.is_none() && now - self.last_input_at >= idle && self.connection.lost_at.is_none() {
@@ -125,9 +126,11 @@ impl App {
                 self.set_away(format!("away since {since}"));
             }
         }
+
         if self.connection.lost_at.is_some() {
             return;
         }
+
         if now - self.poll_times.ping >= STATUS_POLL_INTERVAL_MS {
             self.poll_times.ping = now;
             self.connection.ping_pending_since = self.connection.ping_pending_since.or(Some(now));
@@ -137,6 +140,7 @@ impl App {
             self.poll_times.servers = now;
             self.send_query(Query::Servers);
         }
+
         let active = self.active();
         let interval = if active.members.len() < LARGE_CHANNEL_MEMBERS { MEMBERS_POLL_INTERVAL_MS } else { 10 * MEMBERS_POLL_INTERVAL_MS };
         let due = now - active.members_polled_at >= interval && self.show_members && self.away.is_none();
@@ -144,6 +148,7 @@ impl App {
             self.active_mut().members_polled_at = now;
             self.send_query(Query::Members(channel));
         }
+
         let due = now - self.active().topic_polled_at >= TOPIC_POLL_INTERVAL_MS && self.away.is_none();
         if let Some(channel) = self.active().channel().filter(|_| due) {
             self.active_mut().topic_polled_at = now;
@@ -169,6 +174,7 @@ impl App {
         if let Some(slot) = slot {
             self.name_cache.in_flight[slot] = false;
         }
+
         match result {
             QueryResult::Ping(micros) => {
                 self.connection.latency_us = Some(micros);
@@ -202,6 +208,7 @@ impl App {
             }
             QueryResult::NoData(_) => {}
         }
+
         if slot.is_some() {
             self.refresh_completion();
         }

@@ -47,6 +47,7 @@ impl App {
             }
             return;
         };
+
         let selected = menu.selected().cloned();
         let (line, cursor) = menu.clone().revert();
         let Some(mut menu) = self.build_menu(&line, cursor, &CommandInfo::all()) else { return };
@@ -162,6 +163,7 @@ impl App {
         if text.is_empty() {
             return;
         }
+
         let scrollback = &self.active().scrollback;
         let from = match_id.and_then(|id| scrollback.index_of(id));
         let is_hit = |index: &usize| {
@@ -173,6 +175,7 @@ impl App {
             (false, None) => None,
         };
         let id = hit.and_then(|index| scrollback.get(index)).map(|entry| entry.id);
+
         if let Mode::Search(search) = &mut self.mode {
             search.exhausted = id.is_none();
             search.match_id = id.or(search.match_id);

@@ -71,6 +71,7 @@ impl App {
         if self.active().kind == ConversationKind::Anonymous && is_message(&line) {
             return self.flash("this conversation has several senders; reply with /msg NAME TEXT");
         }
+
         self.active_mut().draft.take();
         self.record_history(&line);
         self.active_mut().scroll_to_newest();
@@ -78,6 +79,7 @@ impl App {
         if is_bare_part && self.active().kind == ConversationKind::Anonymous {
             return self.remove(self.active_index);
         }
+
         // Local commands need no connection.
         let local = split_slash_command(&line).and_then(|(word, rest)| Some((LocalCommand::find(word)?, rest)));
         if let Some((command, rest)) =
@@ -85,6 +87,7 @@ impl App {
         {
             return self.run_local(command.op, rest);
         }
+
         let line = self.expand_arguments(line);
         let active = self.active();
         let (target, source) = (active.target(), active.kind.clone());
@@ -143,6 +146,7 @@ impl App {
         // Fall back to the hub conversation if the source was closed.
         let index = source_index.unwrap_or(0);
         let now = self.now;
+
         if let Some(op) = hub_op(line) {
             if op == Op::Topic {
                 self.invalidate_topics();
@@ -154,6 +158,7 @@ impl App {
         if let Some((to, text)) = &result.sent_direct {
             self.push_sent_direct(to, text_payload(text));
         }
+
         let output = result.output.trim_end_matches('\n');
         // The text encoding ends a reply with an `ok` summary. Display that summary first.
         let (rows, summary) = output.rsplit_once('\n').map_or(("", output), |(rows, summary)| (rows, summary));
@@ -165,6 +170,7 @@ impl App {
         } else if !summary.is_empty() {
             self.conversations[index].push_notice(now, summary);
         }
+
         // The joins at startup are reported with an empty line.
         let is_text = !line.is_empty() && is_message(line);
         for failure in &result.failures {
@@ -178,6 +184,7 @@ impl App {
         if !is_text || result.failures.is_empty() {
             return;
         }
+
         self.stash_in_history(line);
         // Restore the draft only if the line was certainly not sent, or Enter could send it twice.
         if source_index.is_some() && !result.in_doubt && self.conversations[index].draft.is_empty() {

@@ -116,6 +116,7 @@ impl App {
         if is_anonymous(name) && self.find_direct(name).is_none() {
             return Some(self.open_anonymous());
         }
+
         let Some(server) = server else {
             return self.find_direct(name).or_else(|| self.reserve_direct_slot().then(|| self.open_direct(name)));
         };
@@ -127,6 +128,7 @@ impl App {
                 return Some(index);
             }
         }
+
         // If the previous server is no longer alive, assume that the user has failed over.
         if let Some(index) = self.find_direct(name) {
             let c = &self.conversations[index];
@@ -138,6 +140,7 @@ impl App {
                 return Some(index);
             }
         }
+
         if !self.reserve_direct_slot() {
             return None;
         }
@@ -221,6 +224,7 @@ impl App {
         while let Some(index) = self.conversations.iter().position(is_unsubscribed) {
             self.remove(index);
         }
+
         let mut added = None;
         for pattern in patterns {
             let kind = ConversationKind::Channel(pattern.clone());
@@ -276,6 +280,7 @@ impl App {
             EntryKind::Message(message) => Some((entry.timestamp, &*message.from, message.data.get())),
             _ => None,
         });
+
         SavedState {
             channels: all().filter_map(channel).collect(),
             users: all().filter_map(saved_user).collect(),

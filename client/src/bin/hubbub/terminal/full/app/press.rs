@@ -408,6 +408,7 @@ impl App {
             self.stop_copying();
             return self.flash("the selected messages are no longer in the scrollback");
         };
+
         let count = range.clone().count();
         let entries = range.filter_map(|index| self.active().scrollback.get(index));
         // Sanitize the text, because it may be pasted into a shell.

@@ -167,6 +167,7 @@ fn max_time_width(format: &str) -> Result<usize, String> {
     if items.contains(&Item::Error) {
         return Err(INVALID.to_owned());
     }
+
     let mut widest = 0;
     for (month, day) in (1..=12).flat_map(|month| (22..=28).map(move |day| (month, day))) {
         // Messages are also formatted without a time zone.
@@ -198,6 +199,7 @@ pub fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
         overrides
             .insert(action.get_ref().to_string(), keys.map_err(|error| with_key(action.get_ref(), error))?);
     }
+
     Keymap::with_overrides(&overrides).map_err(|error| {
         let entry = table.iter().find(|(action, _)| action.get_ref().as_ref() == error.action);
         let span = entry.map_or_else(|| value.span(), |(action, _)| action.span());

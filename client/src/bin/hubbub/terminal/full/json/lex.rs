@@ -145,6 +145,7 @@ pub fn readable(token: &str, max_columns: usize) -> (String, bool) {
         }
         rest = &rest[len..];
     }
+
     let sanitized = sanitize_with(&text, |ch, reason, out| match reason {
         Unprintable::Hidden => {}
         _ => escape(ch, out),

@@ -97,6 +97,7 @@ pub fn parse_key(text: &str) -> Result<Chord, String> {
             quote(text)
         )
     };
+
     let (mut rest, mut modifiers) = (text, KeyModifiers::NONE);
     while let Some((modifier, tail)) = strip_modifier(rest) {
         if modifiers.contains(modifier) {
@@ -105,6 +106,7 @@ pub fn parse_key(text: &str) -> Result<Chord, String> {
         modifiers |= modifier;
         rest = tail;
     }
+
     let named = NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(rest)).map(|(_, code)| *code);
     if let Some(code) = named {
         return Ok(normalize(code, modifiers));
@@ -122,6 +124,7 @@ pub fn parse_key(text: &str) -> Result<Chord, String> {
         }
         return Ok(normalize(KeyCode::Char(shifted.unwrap_or(c)), modifiers));
     }
+
     let number = rest.strip_prefix(['f', 'F']).filter(|digits| !digits.starts_with(['0', '+']));
     match number.and_then(|digits| digits.parse().ok()) {
         Some(number) if (1..=MAX_FUNCTION_KEY).contains(&number) => Ok(normalize(KeyCode::F(number), modifiers)),

@@ -54,8 +54,10 @@ impl Keymap {
                 return Err(KeymapError { action: action.clone(), message });
             }
         }
+
         let chords_by_binding: Result<Vec<_>, _> = BINDINGS.iter().map(|binding| resolve_chords(binding, overrides.get(binding.name))).collect();
         let chords_by_binding = chords_by_binding?;
+
         for (second, binding) in BINDINGS.iter().enumerate() {
             for (first, other) in BINDINGS.iter().enumerate().take(second) {
                 let conflict = chords_by_binding[second].iter().find(|chord| chords_by_binding[first].contains(chord));
@@ -72,6 +74,7 @@ impl Keymap {
                 }
             }
         }
+
         let mut actions = HashMap::new();
         for (binding, chords) in BINDINGS.iter().zip(&chords_by_binding) {
             actions.extend(chords.iter().map(|(code, modifiers)| ((binding.context, *code, *modifiers), binding.action)));
@@ -106,6 +109,7 @@ impl Keymap {
         let is_numbered = |binding: &Binding| matches!(binding.action, KeyAction::Conversation(_));
         let is_default = |(binding, chords): (&Binding, &Vec<Chord>)| default_chords(binding).as_ref() == Ok(chords);
         let collapse = BINDINGS.iter().zip(&self.chords_by_binding).filter(|(binding, _)| is_numbered(binding)).all(is_default);
+
         let mut lines = Vec::new();
         for (binding, chords) in BINDINGS.iter().zip(&self.chords_by_binding).filter(|(binding, _)| binding.context == context) {
             let mut keys: Vec<String> = chords.iter().map(|chord| pretty_key(*chord)).collect();

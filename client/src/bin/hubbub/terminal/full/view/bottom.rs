@@ -136,6 +136,7 @@ pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Posi
         draw_segments(&segments, buffer, (area.x, area.y), area.right());
         return Some(Position::new(end.min(area.right() - 1), area.y));
     }
+
     if let Mode::Password(login) = &app.mode {
         let prompt = format!("password for {}: ", sanitize_line(&login.name));
         let end = area.x.saturating_add(u16::try_from(width(&prompt)).unwrap_or(0));
@@ -143,6 +144,7 @@ pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Posi
         draw_segments(&[(prompt, app.theme.text), (hint, app.theme.dim)], buffer, (area.x, area.y), area.right());
         return Some(Position::new(end.min(area.right() - 1), area.y));
     }
+
     let prompt = if app.connection.lost_at.is_some() { "! " } else { "› " };
     let style = if app.connection.lost_at.is_some() { app.theme.status_warning } else { app.theme.dim };
     draw_segments(&[(prompt.to_owned(), style)], buffer, (area.x, area.y), area.right());
@@ -151,6 +153,7 @@ pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Posi
     if area.width == 0 {
         return None;
     }
+
     let help_key = app.key_name(KeyAction::Help);
     let hint = match app.active().kind {
         ConversationKind::Hub => format!("/join CHANNEL, /query NAME; {help_key} shows the keys, /help the commands"),
@@ -162,6 +165,7 @@ pub fn draw_input(app: &mut App, buffer: &mut Buffer, area: Rect) -> Option<Posi
         draw_segments(&[(fit(&hint, usize::from(area.width)), dim)], buffer, (area.x, area.y), area.right());
         return Some(Position::new(area.x, area.y));
     }
+
     let editor = app.active_mut().draft.editor_mut();
     editor.set_style(text_style);
     // Hide the editor's drawn cursor, because the terminal's own is used.

@@ -26,6 +26,7 @@ pub fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
         }
         ConversationKind::Channel(_) => conversation.topic.clone(),
     };
+
     let muted = if conversation.muted { " (muted)" } else { "" };
     let name = format!(" {}{muted} ", sanitize_line(conversation.name()));
     let rest = usize::from(area.width).saturating_sub(width(&name));
@@ -46,17 +47,20 @@ pub fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> Vec<Opti
         let position = app.active().scroll.scrolled(0, &app.active().scrollback, &options, height);
         app.active_mut().scroll = position;
     }
+
     // Record this frame first, so that the indicator includes the messages it skips.
     let visible = app.active().scroll.visible_rows(&app.active().scrollback, &app.layout_options(usize::from(area.width)), height);
     let mut entries: Vec<u64> = visible.iter().filter_map(|row| row.entry_id).collect();
     entries.dedup();
     app.active_mut().record_frame(entries.len());
+
     let conversation = app.active();
     let indicator = scroll_indicator(conversation).filter(|_| height > 1);
     let message_rows = height - usize::from(indicator.is_some());
     let mut rows = visible;
     rows.drain(..rows.len().saturating_sub(message_rows));
     insert_unread_separator(app, conversation, &mut rows, area, message_rows);
+
     let selection = app.selected_range();
     let top = message_rows - rows.len();
     let mut row_entries: Vec<Option<u64>> = vec![None; top];
@@ -69,6 +73,7 @@ pub fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> Vec<Opti
         }
         row_entries.push(row.entry_id);
     }
+
     if let Some(text) = indicator {
         let y = area.bottom() - 1;
         let text = fit(&format!(" {text}"), usize::from(area.width));

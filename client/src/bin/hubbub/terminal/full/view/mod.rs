@@ -39,6 +39,7 @@ fn split_panes(app: &App, area: Rect) -> Panes {
     let is_channel = matches!(app.active().kind, ConversationKind::Channel(_));
     let list = if app.show_list && !is_copying && area.width >= LIST_MIN_SCREEN_WIDTH { LIST_WIDTH } else { 0 };
     let members = if app.show_members && !is_copying && is_channel && area.width >= MEMBERS_MIN_SCREEN_WIDTH { MEMBERS_WIDTH } else { 0 };
+
     let draft_width = usize::from(area.width).saturating_sub(bottom::PROMPT_WIDTH);
     let max_rows = usize::from((area.height / 3).clamp(1, MAX_DRAFT_ROWS));
     let draft = u16::try_from(app.active().draft.height(draft_width, max_rows)).unwrap_or(1);
@@ -47,6 +48,7 @@ fn split_panes(app: &App, area: Rect) -> Panes {
     let status = u16::from(area.height > draft);
     let topic = u16::from(area.height > draft + status + 1);
     let middle = area.height - draft - status - topic;
+
     let row = |y: u16, height: u16| Rect { y: area.y + y, height, ..area };
     let body = row(topic, middle);
     Panes {
@@ -66,6 +68,7 @@ pub fn draw(app: &mut App, frame: &mut Frame<'_>) -> FrameLayout {
         return FrameLayout::default();
     }
     let panes = split_panes(app, area);
+
     let buffer = frame.buffer_mut();
     buffer.set_style(area, app.theme.text);
     let mut layout = FrameLayout { messages: panes.messages, ..FrameLayout::default() };
@@ -75,6 +78,7 @@ pub fn draw(app: &mut App, frame: &mut Frame<'_>) -> FrameLayout {
     layout.row_entries = messages::draw_messages(app, buffer, panes.messages);
     bottom::draw_status(app, buffer, panes.status);
     let cursor = bottom::draw_input(app, buffer, panes.draft);
+
     let cursor = popup::draw(app, buffer, area, panes.status.y).or(cursor);
     if let Some(cursor) = cursor.filter(|position| area.contains(*position)) {
         frame.set_cursor_position(cursor);

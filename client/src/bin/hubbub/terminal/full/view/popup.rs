@@ -89,12 +89,14 @@ fn draw_list(
     if height == 0 || columns < 3 {
         return None;
     }
+
     let popup =
         Rect { x: area.x, y: bottom - height, width: u16::try_from(columns).unwrap_or(area.width), height };
     clear(buffer, popup, app.theme.popup);
     draw_border(app, buffer, popup.right() - 1, popup);
     let popup = Rect { width: popup.width - 1, ..popup };
     let columns = columns - 1;
+
     let mut y = popup.y;
     if !title.is_empty() {
         let bold = app.theme.popup.add_modifier(Modifier::BOLD);
@@ -177,6 +179,7 @@ fn draw_help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
         usize::from(popup.width),
     );
     draw_segments(&[(title, app.theme.popup_selected)], buffer, (popup.x, popup.y), popup.right());
+
     let height = usize::from(popup.height).saturating_sub(1);
     let top = top.min(rows.len().saturating_sub(height));
     for (offset, row) in rows.iter().skip(top).take(height).enumerate() {
@@ -194,6 +197,7 @@ fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &SendC
         rows.push(format!("   … {} more", confirm.line_count - preview.len()));
     }
     rows.push(" Enter or y to send, Esc or n to keep editing".to_owned());
+
     let popup = centered(area, 60, u16::try_from(rows.len()).unwrap_or(1));
     clear(buffer, popup, app.theme.popup);
     draw_border(app, buffer, popup.x, popup);

@@ -14,6 +14,7 @@ pub fn draw_conversations(app: &App, buffer: &mut Buffer, area: Rect) -> Vec<(Re
         return Vec::new();
     }
     draw_border(app, buffer, area.right() - 1, area);
+
     let height = usize::from(area.height);
     let top = scroll_offset(app.active_index, app.conversations.len(), height);
     let visible = app.conversations.iter().enumerate().skip(top).take(height);
@@ -79,6 +80,7 @@ pub fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
     let members = &app.active().members;
     let height = usize::from(area.height);
     let columns = usize::from(area.width);
+
     let count = match members.len() {
         // A joined channel has at least one member, so the list has not been loaded yet.
         0 => String::new(),
@@ -98,11 +100,13 @@ pub fn draw_members(app: &App, buffer: &mut Buffer, area: Rect) {
         }
         rows.push(row);
     }
+
     if members.len() + 1 > height {
         let more = members.len() + 2 - height;
         rows.truncate(height.saturating_sub(1));
         rows.push(vec![(fit(&format!(" and {more} more"), columns), app.theme.dim)]);
     }
+
     for (offset, row) in rows.iter().take(height).enumerate() {
         draw_segments(row, buffer, (area.x, area.y + u16::try_from(offset).unwrap_or(0)), area.right());
     }
