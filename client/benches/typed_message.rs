@@ -6,8 +6,8 @@
 
 use divan::counter::BytesCount;
 use divan::{black_box, Bencher};
-use hubbub_shared::persistent::classes::MODULES;
-use hubbub_shared::persistent::{push_response, push_request, Dialect, Message};
+use hubbub_shared::legacy::persistent::classes::MODULES;
+use hubbub_shared::legacy::persistent::{push_response, push_request, Dialect, Message};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -112,7 +112,7 @@ fn response_frame(dialect: Dialect) -> Vec<u8> {
     let json = serde_json::to_string(&batch()).expect("the batch serializes");
     let type_name = match dialect {
         Dialect::Plain => "normalize-res".to_owned(),
-        Dialect::Pickle => hubbub_shared::persistent::classes::response_class(MODULES, "Normalize"),
+        Dialect::Pickle => hubbub_shared::legacy::persistent::classes::response_class(MODULES, "Normalize"),
     };
     let mut frame = Vec::new();
     push_response(dialect, &type_name, hubbub_shared::encoding::Payload::Json(&json), &mut frame);

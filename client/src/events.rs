@@ -2,7 +2,7 @@
 
 use crate::queue::{queue, QueueItem, Queue, Receiver};
 use futures::Stream;
-use hubbub_shared::event::{Closing, Direct, Message, Notice};
+use hubbub_shared::protocol::event::{Closing, Direct, Message, Notice};
 use hubbub_shared::ProtocolError;
 use std::pin::Pin;
 use std::sync::Arc;

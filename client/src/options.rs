@@ -1,13 +1,13 @@
 //! Connection settings.
 
-use crate::addresses::{self, has_port, is_http, TLS};
-use crate::backoff::Backoff;
+use crate::transport::addresses::{self, has_port, is_http, TLS};
+use crate::connection::backoff::Backoff;
 use crate::client::Client;
 use crate::connection::IDLE_CHECKS;
 use crate::error::Error;
-use crate::login::{Login, TokenSource};
-use crate::tls::TlsSettings;
-use hubbub_shared::limits::MAX_HEARTBEAT_S;
+use crate::connection::login::{Login, TokenSource};
+use crate::transport::tls::TlsSettings;
+use hubbub_shared::protocol::limits::MAX_HEARTBEAT_S;
 use hubbub_shared::names::quote;
 use hubbub_shared::{Fingerprint, DEFAULT_CLIENT_ADDR};
 use std::net::SocketAddr;

@@ -1,12 +1,12 @@
 //! Harnesses shared by the fuzz targets.
 
-mod conversation;
+mod session;
 
-pub use conversation::fuzz_session;
+pub use session::fuzz_session;
 
-use hubbub_shared::command::Command;
+use hubbub_shared::protocol::command::Command;
 use hubbub_shared::encoding::{Decoder, Encoding, Decoded};
-use hubbub_shared::limits::Limits;
+use hubbub_shared::protocol::limits::Limits;
 
 /// Returns limits that are low enough for short inputs to reach.
 fn limits() -> Limits {

@@ -10,7 +10,7 @@
 mod network;
 
 use hubbub_server::cluster::Load;
-use network::fleet::{addr, SimCluster};
+use network::cluster::{addr, SimCluster};
 use network::Conditions;
 use std::time::{Duration, Instant};
 

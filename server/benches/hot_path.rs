@@ -5,17 +5,16 @@
 
 use divan::counter::{BytesCount, ItemsCount};
 use divan::{black_box, Bencher};
-use hubbub_hub::block::{Block, EncodedBlock};
+use hubbub_hub::outbox::block::{Block, EncodedBlock};
 use hubbub_hub::outbox::{NextWrite, Outbox, PushResult};
-use hubbub_hub::{
-    format, TurnContext, ChannelManager, Client, ClientManager, Item, Now, Publisher, DeliveryScope, Subscription,
-};
-use hubbub_server::cluster::handshake::{take_message, Responder, Initiator, Decryptor, HandshakeConfig, Encryptor};
-use hubbub_server::cluster::sealed::KeyRing;
+use hubbub_hub::outbox::format;
+use hubbub_hub::{TurnContext, ChannelManager, Client, ClientManager, Item, Now, Publisher, DeliveryScope, Subscription};
+use hubbub_server::cluster::link::handshake::{take_message, Responder, Initiator, Decryptor, HandshakeConfig, Encryptor};
+use hubbub_server::cluster::crypto::KeyRing;
 use hubbub_server::cluster::Member;
 use hubbub_shared::encoding::{Decoder, Encoding, PublishPrefix, MessageRef, Payload, Decoded, Utf8Window};
-use hubbub_shared::limits::Limits;
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
 use std::net::SocketAddr;
 use std::sync::Arc;

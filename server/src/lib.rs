@@ -4,13 +4,11 @@
 
 #![allow(rustdoc::private_intra_doc_links)] // these docs are for contributors
 
-pub mod access;
+pub mod auth;
 pub mod app;
-pub mod certificates;
 pub mod cluster;
 pub mod config;
 pub mod control;
-pub mod data_dir;
 pub mod engine;
 pub mod files;
 pub mod groups;
@@ -18,15 +16,9 @@ pub mod logging;
 pub mod net;
 pub mod operations;
 pub mod protocols;
-pub mod reload;
-pub mod retention;
 mod rt;
-mod scheduler;
 pub mod services;
-mod start;
 pub mod store;
 pub mod supervisor;
-pub mod systemd;
 pub mod translate;
 pub mod upgrade;
-pub mod watch;

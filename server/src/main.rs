@@ -3,8 +3,9 @@
 use anyhow::Context;
 use clap::ArgMatches;
 use hubbub_server::config::{self, LoadedConfig, HostInfo, RESERVED_FDS};
-use hubbub_server::reload::Reloader;
-use hubbub_server::{app, control, files, logging, systemd};
+use hubbub_server::app::reload::Reloader;
+use hubbub_server::app::{self, systemd};
+use hubbub_server::{control, files, logging};
 use log::LevelFilter;
 use rustix::process::{getrlimit, getuid, setrlimit, Resource, Rlimit};
 use std::io::{self, IsTerminal, Write};

@@ -3,7 +3,7 @@
 //!     UPDATE_DOCS=1 cargo test -p hubbub-server --test documents
 
 use hubbub_server::config::OPTIONS;
-use hubbub_shared::command::{Arg, ArgKind, RequiredAccess, Encodings, CommandSpec, COMMANDS};
+use hubbub_shared::protocol::command::{Arg, ArgKind, RequiredAccess, Encodings, CommandSpec, COMMANDS};
 use std::path::Path;
 
 /// Asserts that the section of `document` between `<!-- name -->` and `<!-- /name -->` equals

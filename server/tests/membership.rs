@@ -6,9 +6,9 @@
 mod network;
 
 use hubbub_server::cluster::membership::{Event, Membership, Settings, State, MAX_MEMBERS};
-use hubbub_server::cluster::sealed::{KeyRing, PacketError};
+use hubbub_server::cluster::crypto::{KeyRing, PacketError};
 use hubbub_server::cluster::{Load, Member};
-use network::fleet::{addr, keys, SimCluster};
+use network::cluster::{addr, keys, SimCluster};
 use network::Conditions;
 use proptest::prelude::*;
 use std::net::SocketAddr;

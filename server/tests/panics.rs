@@ -2,16 +2,16 @@
 
 #![allow(clippy::unwrap_used, clippy::disallowed_methods)] // the server's runtime wrapper is private
 
-use hubbub_hub::{format, TurnContext, Client, Hub, Now};
-use hubbub_server::access::AccessControl;
+use {hubbub_hub::outbox::format, hubbub_hub::{TurnContext, Client, Hub, Now}};
+use hubbub_server::auth::AccessControl;
 use hubbub_server::cluster::ServerManager;
-use hubbub_server::net::connection::{Input, Protocol};
+use hubbub_server::net::connection_handler::{Input, Protocol};
 use hubbub_server::net::listener::{Listener, Port};
 use hubbub_server::net::writer::Writer;
 use hubbub_server::operations::{Server, BlockingTask};
 use hubbub_server::services::Services;
 use hubbub_server::supervisor;
-use hubbub_shared::limits::Limits;
+use hubbub_shared::protocol::limits::Limits;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::process::Command;

@@ -1,6 +1,6 @@
 //! Duration parsing for commands, configuration files and command-line options.
 
-use crate::limits::MAX_DURATION;
+use crate::protocol::limits::MAX_DURATION;
 use std::time::Duration;
 
 /// The maximum input length in bytes, enough to spell out every unit once.

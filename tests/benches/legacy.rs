@@ -12,7 +12,7 @@
 use anyhow::{ensure, Context, Result};
 use clap::Parser;
 use hubbub_tests::hub::{self, Hub};
-use hubbub_tests::program::hubbub_command;
+use hubbub_tests::process::program::hubbub_command;
 use hubbub_tests::wait;
 use serde_json::Value;
 use std::io::Write;

@@ -2,8 +2,9 @@
 
 use crate::client::Client;
 use crate::process::Process;
-use crate::socket::Socket;
-use crate::{binaries, port, prerequisite, wait};
+use crate::client::socket::Socket;
+use crate::process::binaries;
+use crate::{port, prerequisite, wait};
 use hubbub_shared::Encoding;
 use rustix::process::Signal;
 use serde_json::Value;

@@ -6,42 +6,31 @@
 //! Missing binaries are built on demand, but stale ones are not rebuilt. After a change, run
 //! `cargo test --workspace` instead of testing only this package.
 
-pub mod binaries;
-pub mod brokers;
+pub mod environment;
 pub mod canary;
 pub mod client;
-mod clock;
 pub mod cluster;
-pub mod disk;
-pub mod http;
 pub mod hub;
-pub mod network;
-mod nobody;
 mod noise;
-pub mod others;
-pub mod postgres;
 pub mod process;
-pub mod program;
-pub mod socket;
 pub mod terminal;
 pub mod transcript;
 pub mod wait;
-pub mod wire;
 pub mod workloads;
 
 pub use canary::Canary;
 pub use client::{Client, Event, Reply};
-pub use clock::Clock;
+pub use environment::clock::Clock;
 pub use cluster::Cluster;
-pub use disk::{Backend, Storage};
+pub use environment::storage::{Backend, Storage};
 pub use hub::Hub;
 pub use hubbub_shared::Encoding;
 pub use hubbub_testkit::{port, prerequisite};
-pub use network::Network;
-pub use nobody::ClosedPort;
+pub use environment::network::Network;
+pub use environment::closed_port::ClosedPort;
 pub use noise::noise;
-pub use program::{hubbub, Finished, Program};
-pub use socket::Socket;
+pub use process::program::{hubbub, Finished, Program};
+pub use client::socket::Socket;
 pub use terminal::{assert_screen, Terminal};
 
 /// Generates one test per encoding from each function that takes an [`Encoding`].

@@ -3,7 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 use hubbub_tests::prerequisite::program;
-use hubbub_tests::{binaries, wait, Encoding, Hub, Program};
+use hubbub_tests::process::binaries;
+use hubbub_tests::{wait, Encoding, Hub, Program};
 use pulldown_cmark::{CodeBlockKind, Event, LinkType, Options, Parser, Tag, TagEnd};
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};

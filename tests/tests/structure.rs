@@ -12,20 +12,20 @@ const MAX_CYCLE_SIZE: usize = 8;
 
 /// The other top-level modules that each module of `server/src` may import.
 ///
-/// `app`, `start` and `main` may import anything. Unlisted modules (`rt`, `files`, `logging`) may
-/// be imported anywhere.
+/// `app` and `main` may import anything. Unlisted modules (`rt`, `supervisor`, `files`, `logging`,
+/// `translate`) may be imported anywhere.
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
-    ("access", &[]),
+    ("auth", &[]),
     ("net", &[]),
     ("services", &[]),
-    ("store", &["access", "services"]),
-    ("cluster", &["access", "services", "net", "config"]),
-    ("engine", &["access", "cluster", "net", "store"]),
-    ("operations", &["access", "services", "cluster", "store", "engine"]),
-    ("protocols", &["access", "engine", "operations", "net", "config"]),
+    ("store", &["auth", "services"]),
+    ("cluster", &["auth", "services", "net", "config"]),
+    ("engine", &["auth", "cluster", "net", "store"]),
+    ("operations", &["auth", "services", "cluster", "store", "engine", "config"]),
+    ("protocols", &["auth", "engine", "operations", "net", "config"]),
     ("groups", &["cluster", "engine", "net", "operations"]),
-    ("config", &[]),
-    ("control", &["config", "cluster"]),
+    ("config", &["net"]),
+    ("control", &["config", "cluster", "net"]),
 ];
 
 struct SourceFile {
@@ -243,6 +243,10 @@ fn protocols_do_not_import_each_other() {
     let files = source_files(&workspace_root().join("server/src/lib.rs"));
     let protocol = |path: &[String]| -> Option<String> {
         let rest = path.strip_prefix(["protocols".to_owned()].as_slice())?;
+        // The ntfy API is a set of routes of the HTTP server.
+        if rest.first()? == "ntfy" {
+            return Some("http".to_owned());
+        }
         let depth = if rest.first()? == "legacy" { 2 } else { 1 };
         (rest.len() >= depth).then(|| rest[..depth].join("/"))
     };
@@ -257,7 +261,7 @@ fn protocols_do_not_import_each_other() {
     }
 }
 
-/// All client messages must pass through `operations/publish.rs`, which checks the caller's
+/// All client messages must pass through `operations/publish/mod.rs`, which checks the caller's
 /// permissions.
 #[test]
 fn publishing_has_single_entry_point() {
@@ -267,7 +271,7 @@ fn publishing_has_single_entry_point() {
         text.contains("hub.publish(") || text.contains("channels.publish(")
     });
     let callers: Vec<_> = callers.map(|path| path.strip_prefix(&dir).unwrap().to_owned()).collect();
-    assert_eq!(callers, [Path::new("operations/publish.rs")]);
+    assert_eq!(callers, [Path::new("operations/publish/mod.rs")]);
 }
 
 /// humantime's parser can panic, and returns values that overflow a clock.

@@ -3,9 +3,11 @@
 
 #![allow(clippy::unwrap_used)]
 
-use hubbub_tests::brokers::Connect;
+use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::hub::{self, Builder};
-use hubbub_tests::{binaries, cluster, postgres, wait, Client, Encoding, Finished, Hub, Program};
+use hubbub_tests::process::binaries;
+use hubbub_tests::{cluster, wait, Client, Encoding, Finished, Hub, Program};
+use hubbub_tests::environment::postgres;
 use serde_json::{json, Value};
 use std::fs;
 use std::path::{Path, PathBuf};

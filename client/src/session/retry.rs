@@ -7,8 +7,8 @@
 
 use super::{CommandKind, PendingCommand, Session};
 use crate::events::Event;
-use crate::line;
-use crate::outgoing::UnackedSegment;
+use crate::connection::line;
+use crate::connection::send_buffer::UnackedSegment;
 use hubbub_shared::{Op, ProtocolError};
 use std::collections::VecDeque;
 use std::sync::Arc;

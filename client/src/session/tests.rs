@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
 use crate::events::Delivery;
-use crate::outgoing::UnackedSegment;
+use crate::connection::send_buffer::UnackedSegment;
 use crate::queue::queue;
 use futures::{FutureExt, StreamExt};
 use hubbub_shared::names::Pattern;

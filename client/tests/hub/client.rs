@@ -5,7 +5,7 @@ use crate::{connect, run, next_deliveries, wait_until, HELLO};
 use futures::stream::select;
 use futures::{Stream, StreamExt};
 use hubbub_client::{Backoff, Code, Delivery, Error, Event, Options};
-use hubbub_shared::limits::Limits;
+use hubbub_shared::protocol::limits::Limits;
 use serde_json::json;
 use std::time::Duration;
 

@@ -4,7 +4,7 @@ use crate::support::Hub;
 use crate::{run, next_deliveries, wait_until};
 use futures::StreamExt;
 use hubbub_client::{Code, Error, Event, Options};
-use hubbub_shared::access::Access;
+use hubbub_shared::protocol::access::Access;
 
 /// Returns a hub on which only `ann` can access `team.>`, and her token.
 fn restricted_hub() -> (Hub, String) {
@@ -19,7 +19,7 @@ fn restricted_hub() -> (Hub, String) {
 fn login_is_restored_until_token_is_deleted() {
     run(async {
         let (hub, token) = restricted_hub();
-        let id = hubbub_server::access::token_id_and_hash(&token).0;
+        let id = hubbub_server::auth::token_id_and_hash(&token).0;
         let client = Options::new(hub.addr()).token(token).connect().await.unwrap();
         assert_eq!((client.account().as_deref(), client.name().as_str()), (Some("ann"), "ann"));
         let mut events = client.events();
@@ -102,7 +102,7 @@ fn subscription_reports_revoked_login() {
     for reconnect in [false, true] {
         run(async {
             let (hub, token) = restricted_hub();
-            let id = hubbub_server::access::token_id_and_hash(&token).0;
+            let id = hubbub_server::auth::token_id_and_hash(&token).0;
             let client = Options::new(hub.addr()).token(token).reconnect(reconnect).connect().await.unwrap();
             let mut team = client.subscribe(["team.x"]).await.unwrap();
             assert!(team.error().is_none());

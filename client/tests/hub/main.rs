@@ -5,14 +5,14 @@
 #![allow(clippy::unwrap_used)]
 
 mod bench;
-mod checked;
+mod validation;
 mod client;
 mod cluster;
 mod login;
-mod past;
+mod replay;
 mod persistent;
-mod several;
-mod silent;
+mod cli_cluster;
+mod timeouts;
 mod support;
 
 use futures::{Stream, StreamExt};

@@ -3,7 +3,7 @@
 use crate::support::{mock_server, Hub};
 use crate::{connect, run, wait_until};
 use futures::StreamExt;
-use hubbub_client::persistent::{Connection, Error, Options};
+use hubbub_client::legacy::persistent::{Connection, Error, Options};
 use hubbub_client::Error as ClientError;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, Value};

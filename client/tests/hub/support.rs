@@ -10,8 +10,8 @@ use hubbub_client::Client;
 use hubbub_hub::{
     AccountId, TurnContext, Credential, CloseReason, Item, Now, Principal, Publisher, DeliveryScope, MessageBatch, Audience,
 };
-use hubbub_server::access::records::{Account, Changes, Role, Token, Version};
-use hubbub_server::access::{token_id_and_hash, new_token, AccessControl};
+use hubbub_server::auth::records::{Account, Changes, Role, Token, Version};
+use hubbub_server::auth::{token_id_and_hash, new_token, AccessControl};
 use hubbub_server::cluster::membership::State;
 use hubbub_server::cluster::server_manager::MemberStatus;
 use hubbub_server::cluster::{Load, Member, ServerManager};
@@ -21,8 +21,8 @@ use hubbub_server::operations::Server;
 use hubbub_server::protocols;
 use hubbub_server::services::Services;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::limits::Limits;
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::message::id::MessageId;
 use std::future::pending;
 use std::net::Shutdown;
 use std::path::Path;
@@ -137,7 +137,7 @@ impl Hub {
         });
     }
 
-    pub fn set_rule(&self, principal: &str, subject: &str, access: hubbub_shared::access::Access) {
+    pub fn set_rule(&self, principal: &str, subject: &str, access: hubbub_shared::protocol::access::Access) {
         let key = (principal.to_owned(), subject.parse().unwrap());
         self.change_acl(|changes| changes.rules.extend([(key, Some(access))]));
     }

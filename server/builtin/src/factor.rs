@@ -4,7 +4,7 @@
 //! case, a product of two 32-bit primes, takes a few milliseconds, so cancellation is not checked.
 
 use crate::task::{Cost, Task};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 
 /// The bound for trial division, beyond which Pollard's rho is expected to be faster.
 const TRIAL_DIVISION_LIMIT: u64 = 256;
@@ -170,7 +170,7 @@ fn gcd(mut a: u64, mut b: u64) -> u64 {
 mod tests {
     use super::*;
     use hubbub_shared::encoding::Payload;
-    use hubbub_shared::limits::Limits;
+    use hubbub_shared::protocol::limits::Limits;
     use proptest::prelude::*;
 
     fn call(payload: Payload<'_>, max_factor_bits: u32) -> Result<String, ProtocolError> {

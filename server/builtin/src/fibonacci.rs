@@ -1,7 +1,7 @@
 //! The `fibonacci` service: arbitrary-precision Fibonacci numbers, with F(0) = 0 and F(1) = 1.
 
 use crate::task::{CancellationFlag, Cost, Task};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use num_bigint::BigUint;
 
 /// Indices up to this limit take at most about 10 µs (`cargo bench -p hubbub-builtin`).
@@ -62,7 +62,7 @@ pub fn fibonacci(n: u64, cancellation: &CancellationFlag) -> Result<BigUint, Pro
 mod tests {
     use super::*;
     use hubbub_shared::encoding::Payload;
-    use hubbub_shared::limits::Limits;
+    use hubbub_shared::protocol::limits::Limits;
 
     fn call(payload: Payload<'_>, max_fibonacci: u64) -> Result<String, ProtocolError> {
         handle(&Task::new(payload, &Limits { max_fibonacci, ..Limits::default() }))

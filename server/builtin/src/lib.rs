@@ -13,7 +13,7 @@ pub mod text;
 
 pub use task::{CancellationFlag, Cost, Task};
 
-use hubbub_shared::refusal::ProtocolError;
+use hubbub_shared::protocol::error::ProtocolError;
 
 /// The definition of a built-in service.
 #[derive(Debug)]

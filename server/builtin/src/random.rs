@@ -2,8 +2,8 @@
 
 use crate::task::{to_json, Task};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::points::RANDOM_LEN;
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::legacy::points::RANDOM_LEN;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -24,7 +24,7 @@ pub(crate) fn points(task: &Task<'_>) -> Result<String, ProtocolError> {
     let mut bytes = [0; RANDOM_LEN];
     getrandom::fill(&mut bytes)
         .map_err(|_| ProtocolError::new(Code::Internal, "cannot get random bytes from the operating system"))?;
-    let [a, b] = hubbub_shared::points::decode_points(&bytes);
+    let [a, b] = hubbub_shared::legacy::points::decode_points(&bytes);
     let response = PointsResponse { bytes: bytes.iter().map(|byte| format!("{byte:02x}")).collect(), a, b };
     serde_json::to_string(&response).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))
 }
@@ -62,7 +62,7 @@ pub(crate) fn uuid(task: &Task<'_>) -> Result<String, ProtocolError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_shared::limits::Limits;
+    use hubbub_shared::protocol::limits::Limits;
 
     #[test]
     fn points_match_random_bytes() {
@@ -74,7 +74,7 @@ mod tests {
             for (n, byte) in bytes.iter_mut().enumerate() {
                 *byte = u8::from_str_radix(&hex[2 * n..2 * n + 2], 16).expect("hex digits");
             }
-            let [[x0, y0], [x1, y1]] = hubbub_shared::points::decode_points(&bytes);
+            let [[x0, y0], [x1, y1]] = hubbub_shared::legacy::points::decode_points(&bytes);
             assert_eq!(response, format!(r#"{{"bytes":"{hex}","a":[{x0:?},{y0:?}],"b":[{x1:?},{y1:?}]}}"#));
             hex
         };

@@ -2,8 +2,8 @@
 
 use hubbub_shared::encoding::scan::Scanner;
 use hubbub_shared::encoding::{json, Payload};
-use hubbub_shared::limits::Limits;
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 

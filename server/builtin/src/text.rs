@@ -2,7 +2,7 @@
 
 use crate::task::{to_json, Task};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::refusal::ProtocolError;
+use hubbub_shared::protocol::error::ProtocolError;
 use unicode_segmentation::UnicodeSegmentation;
 
 /// Returns the payload unchanged.
@@ -35,7 +35,7 @@ pub fn reversed(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hubbub_shared::limits::Limits;
+    use hubbub_shared::protocol::limits::Limits;
     use proptest::prelude::*;
 
     fn call(

@@ -7,69 +7,48 @@
 //! messages for one protocol, a [`Remote`] represents a peer, and an [`Observer`] receives client
 //! lifecycle events.
 
-mod batch;
-pub mod block;
-pub mod buffers;
-mod channel;
-mod channel_manager;
+mod routing;
+mod turn;
+pub mod channel;
 mod client;
-mod client_manager;
-mod clock;
 mod counters;
-mod eviction;
-mod expiry;
-mod fan_out;
-pub mod format;
 pub mod groups;
 mod history;
-mod interest;
-mod log_limit;
-mod matcher;
-pub mod memory;
 mod message;
-mod metadata;
-pub mod once;
+pub mod dedup;
 pub mod outbox;
-mod pending;
-mod pipe;
-mod principal;
 pub mod quota;
-mod remote;
-mod size;
-mod stream;
-mod subscribers;
 mod sys_event;
-pub mod tail;
 pub mod time;
 
-pub use batch::{TurnContext, DirtyOutboxes, MAX_WORK, NANOS_PER_WORK_UNIT};
+pub use turn::{TurnContext, DirtyOutboxes, MAX_WORK, NANOS_PER_WORK_UNIT};
 pub use channel::{Channel, Retention, UnsavedState};
-pub use channel_manager::{is_server_local, ChannelManager, RestoredChannel, SubscriberSet};
+pub use channel::manager::{is_server_local, ChannelManager, RestoredChannel, SubscriberSet};
 pub use client::{ChannelFilter, Client, Handler, Login, Owner, Subscription, HandlerAction, ConsumerConfig};
-pub use client_manager::{random_name, ClientManager, ANONYMOUS_PREFIX};
-pub use clock::ClockMonitor;
+pub use client::manager::{random_name, ClientManager, ANONYMOUS_PREFIX};
+pub use history::clock_monitor::ClockMonitor;
 pub use counters::{Counters, Traffic};
-pub use format::Format;
+pub use outbox::format::Format;
 pub use history::{History, HistoryLimits, RecordBuffer, Record, Since};
-pub use log_limit::LogLimit;
-pub use matcher::PatternTree;
+pub use quota::log_limit::LogLimit;
+pub use routing::matcher::PatternTree;
 pub use message::{AcceptedBatch, CommitInfo, Item, PublishOutcome, Publisher, DeliveryScope, MessageBatch, Audience};
-pub use metadata::{Metadata, MetadataCache, Topic};
-pub use pending::{CommitReceipt, Completion, PendingCommand};
-pub use pipe::{FlowControl, Pipe};
-pub use principal::{AccountId, Credential, Principal};
-pub use remote::{Remote, Interest};
-pub use size::{check_size, escaped_len};
-pub use stream::Stream;
+pub use channel::metadata::{Metadata, MetadataCache, Topic};
+pub use client::pending::{CommitReceipt, Completion, PendingCommand};
+pub use outbox::pipe::{FlowControl, Pipe};
+pub use client::principal::{AccountId, Credential, Principal};
+pub use routing::remote::{Remote, Interest};
+pub use outbox::size::{check_size, escaped_len};
+pub use outbox::stream::Stream;
 pub use sys_event::SysEvent;
 pub use time::{seconds, Now, Timestamp};
 
 use groups::Groups;
 use hubbub_shared::encoding::{DirectRef, Outgoing, Payload};
-use hubbub_shared::limits::Limits;
-use hubbub_shared::refusal::{Code, ProtocolError};
-use hubbub_shared::reply::ClientInfo;
-use once::{IdempotencyKeys, DedupCache, PublishReceipt};
+use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::ClientInfo;
+use dedup::{IdempotencyKeys, DedupCache, PublishReceipt};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -478,7 +457,7 @@ impl Hub {
 
     /// Disconnects a client whose outbox has overflowed.
     pub fn close_overflowed(&self, client: &Arc<Client>, turn: &mut TurnContext) {
-        let message = if memory::may_hold(self.limits.max_queue) {
+        let message = if quota::memory::may_hold(self.limits.max_queue) {
             format!("slow consumer: more than {} bytes were queued", self.limits.max_queue)
         } else {
             "slow consumer: too much data was queued while this server was short of memory".to_owned()
@@ -528,7 +507,7 @@ mod tests {
         static REPLIES_ONLY: Format = Format::replies_only("old", |_, _| {});
         let (hub, mut turn) = (Hub::new("alpha", "a", Limits::default(), vec![]), TurnContext::new(Now::read()));
         let turn = &mut turn;
-        let [legacy, native] = [&REPLIES_ONLY, &format::TEXT].map(|format| {
+        let [legacy, native] = [&REPLIES_ONLY, &outbox::format::TEXT].map(|format| {
             let client = hub.open(SocketAddr::from(([127, 0, 0, 1], 9)), None, format, turn);
             hub.clients.rename(&client, ClientName::parse("bob").expect("valid name"), false).expect("name is available");
             client

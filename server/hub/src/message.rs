@@ -3,13 +3,13 @@
 //! Consecutive messages from one publisher to one channel are processed together as a
 //! [`MessageBatch`].
 
-use crate::buffers::ReceiveBuffer;
+use crate::outbox::buffers::ReceiveBuffer;
 use crate::client::Client;
-use crate::once::IdempotencyKeys;
-use crate::pending::{CommitReceipt, PendingCommand};
+use crate::dedup::IdempotencyKeys;
+use crate::client::pending::{CommitReceipt, PendingCommand};
 use crate::time::Timestamp;
 pub use hubbub_shared::message::Item;
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use std::sync::Arc;
 
 /// The sender of a batch, and its delivery options.

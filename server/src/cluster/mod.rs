@@ -6,31 +6,18 @@
 //! machines; `driver` connects them to sockets and timers. The rest of the server queries the
 //! cluster through [`ServerManager`].
 
-pub mod answers;
-pub mod balance;
-pub mod directory;
+pub mod balancer;
 pub mod discovery;
-pub mod frame;
-pub mod handshake;
-pub mod hints;
-pub mod joining;
-pub mod lan;
 pub mod link;
-pub mod lists;
-pub mod member;
 pub mod membership;
 pub mod node;
-pub mod peer;
 pub mod peer_port;
 pub mod peers;
-pub mod questions;
-pub mod sealed;
+pub mod rpc;
+pub mod crypto;
 pub mod server_manager;
-pub mod settlement;
-pub mod shell;
-pub mod snapshot;
-pub mod tables;
+pub mod driver;
 
-pub use member::{Load, Member};
-pub use peer::Peer;
+pub use membership::member::{Load, Member};
+pub use peers::peer::Peer;
 pub use server_manager::ServerManager;

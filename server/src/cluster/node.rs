@@ -3,11 +3,11 @@
 //! [`Node`] combines [`Membership`] with [`LinkArbiter`]. Its inputs are packets, timeouts and
 //! connection events; its output is a queue of [`Effect`]s for the driver.
 
-use super::handshake::RejectCode;
-use super::member::{Load, Member};
+use super::link::handshake::RejectCode;
+use super::membership::member::{Load, Member};
 use super::membership::{self, Event, MemberRef, Membership, Settings, Traffic};
-use super::sealed::PacketError;
-use super::settlement::{Action, DialError, LinkArbiter, LinkCloseReason};
+use super::crypto::PacketError;
+use super::link::arbiter::{Action, DialError, LinkArbiter, LinkCloseReason};
 use hubbub_hub::Now;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;

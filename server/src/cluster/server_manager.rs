@@ -1,17 +1,17 @@
 //! This server's view of the cluster: its own identity, the gossiped members and the linked peers.
 
-use super::balance::{Balancer, PeerLoad, Placement};
-use super::member::{origin, Load, Member};
+use super::balancer::{Balancer, PeerLoad, Placement};
+use super::membership::member::{origin, Load, Member};
 use super::membership::{State, Traffic};
 use super::peers::Peers;
 use super::Peer;
-use crate::access::AccessControl;
+use crate::auth::AccessControl;
 use crate::config::DEFAULT_PEER_TIMEOUT;
 use crate::net::tls::TlsAcceptor;
 use crate::services::{GatherTargets, RemoteServer, Services};
 use hubbub_hub::{seconds, TurnContext, Client, Hub, Now, Observer, Owner};
 use hubbub_shared::fingerprint::Fingerprint;
-use hubbub_shared::reply::{ClientInfo, ServerInfo};
+use hubbub_shared::protocol::reply::{ClientInfo, ServerInfo};
 use parking_lot::Mutex;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

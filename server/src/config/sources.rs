@@ -4,7 +4,7 @@
 use super::options::{env_var, CONFIG, FORMER_NAMES, OPTIONS};
 use clap::ArgMatches;
 use hubbub_shared::names::{closest_match, quote};
-use hubbub_shared::settings::{parse, position, read};
+use hubbub_shared::config_file::{parse, position, read};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;

@@ -2,7 +2,7 @@
 
 use super::values::ParseResult;
 use super::Resolver;
-use crate::certificates::TlsFiles;
+use crate::net::tls::certificates::TlsFiles;
 use hubbub_shared::names::quote;
 use std::path::PathBuf;
 

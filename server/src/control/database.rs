@@ -3,7 +3,7 @@
 
 use super::find::{database_dir, IN_MEMORY_ERROR};
 use crate::config::{ServerSelector, StoreConfig};
-use crate::data_dir::{has_own_database, Location, Marker};
+use crate::files::data_dir::{has_own_database, Location, Marker};
 use anyhow::{bail, Context};
 use hubbub_hub::Timestamp;
 use hubbub_store::repository::peers::{self, ROTATION_DELAY, ROTATION_OVERLAP};
@@ -92,7 +92,7 @@ fn sqlite_dir(selector: &ServerSelector, store: &StoreConfig, postgres_hint: &st
     if matches!(store, StoreConfig::Memory | StoreConfig::MemoryCluster) {
         bail!(IN_MEMORY_ERROR);
     }
-    let db_dir = crate::data_dir::resolve(&database_dir(selector)?)?;
+    let db_dir = crate::files::data_dir::resolve(&database_dir(selector)?)?;
     if let Some(Location::Postgres(store)) = Marker::new(&db_dir).location()? {
         bail!("this server stores its data in {store}; {postgres_hint}");
     }

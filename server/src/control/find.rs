@@ -4,11 +4,11 @@
 //! the servers registered in the runtime directory, and the system service.
 
 use super::pid_file::{self, PidFileState};
-use crate::cluster::discovery::RuntimeDir;
+use crate::cluster::discovery::runtime_dir::RuntimeDir;
 use crate::config::{ServerSelector, StoreConfig, PID_FILE};
-use crate::data_dir::Marker;
+use crate::files::data_dir::Marker;
 use anyhow::{bail, Context};
-use hubbub_shared::run::{RunFile, ReadyInfo, SERVICE_DATA_DIR};
+use hubbub_shared::run_file::{RunFile, ReadyInfo, SERVICE_DATA_DIR};
 use std::path::{Path, PathBuf};
 
 /// The error for a database subcommand on a hub that has no database file.

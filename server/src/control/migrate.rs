@@ -3,7 +3,7 @@
 //! All servers must be stopped. Source databases and replaced files are never deleted.
 
 use crate::config::ServerSelector;
-use crate::data_dir::{has_own_database, resolve, Flag, Location, Marker, SQLITE_FILE};
+use crate::files::data_dir::{has_own_database, resolve, Flag, Location, Marker, SQLITE_FILE};
 use crate::{files, upgrade};
 use anyhow::{bail, Context};
 use hubbub_hub::Now;

@@ -4,7 +4,7 @@ use super::find::{self, ambiguity_message, Target};
 use super::pid_file::{self, PidFileState, Holder};
 use crate::config::{ServerSelector, DEFAULT_CLUSTER};
 use anyhow::{bail, Context};
-use hubbub_shared::run::RunFile;
+use hubbub_shared::run_file::RunFile;
 use rustix::process::{geteuid, kill_process, Pid, Signal};
 use std::fs;
 use std::io::{IsTerminal, Write};

@@ -3,14 +3,14 @@
 use super::find::{self, Target};
 use super::pid_file::{self, PidFileState};
 use super::ReadyInfo;
-use crate::certificates;
+use crate::net::tls::certificates;
 use crate::cluster::peer_port::on_loopback;
 use crate::config::ServerSelector;
 use anyhow::{anyhow, bail};
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::refusal::{Code, ProtocolError};
-use hubbub_shared::reply::StatsReply;
-use hubbub_shared::run::TOKEN_FILE;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::StatsReply;
+use hubbub_shared::run_file::TOKEN_FILE;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};

@@ -3,11 +3,11 @@
 //! Authorization is the caller's responsibility.
 
 use super::{Engine, Envelope};
-use hubbub_shared::cursor::Cursor;
+use hubbub_shared::message::cursor::Cursor;
 use hubbub_shared::message::Message;
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::refusal::ProtocolError;
+use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{Error, HlcRange, Reader};
 

@@ -6,7 +6,7 @@
 //! Until then the message is leased, so no other connection receives it.
 
 use super::{ClaimOutcome, Engine, POLL_INTERVAL};
-use crate::cluster::hints::Hint;
+use crate::cluster::peers::hints::Hint;
 use crate::net::writer::Writer;
 use crate::rt;
 use event_listener::Event;
@@ -14,7 +14,7 @@ use futures::future::{select, Either};
 use hubbub_hub::{AccountId, TurnContext, Client, Now, Timestamp};
 use hubbub_shared::encoding::DirectRef;
 use hubbub_shared::names::fold_case;
-use hubbub_shared::refusal::ProtocolError;
+use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::envelope;
 use hubbub_store::repository::inbox::{self, Envelope};
 use hubbub_store::repository::queue::{self, Claim, Job, Lease};

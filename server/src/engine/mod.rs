@@ -1,34 +1,31 @@
 //! The typed, asynchronous interface to durable state, independent of client connections.
 
-mod acl;
+mod acl_sync;
 pub mod attachments;
-mod backfill;
 mod barrier;
-mod channels;
-mod group_job;
+mod channel_sync;
 mod history;
 mod inbox;
 mod poller;
 mod queue;
-pub mod registry;
+pub mod peer_registry;
 pub mod schedules;
 mod tail;
-mod timer;
 
-pub use crate::cluster::hints::Hint;
+pub use crate::cluster::peers::hints::Hint;
 pub use crate::store::{CommitHook, WriteOp};
-pub use acl::AclSync;
+pub use acl_sync::AclSync;
 pub use barrier::{Barrier, Rpc};
-pub use channels::{ChannelChange, ChannelSync};
-pub use group_job::{Envelope, Failure, GroupJob};
+pub use channel_sync::{ChannelChange, ChannelSync};
+pub use queue::group_job::{Envelope, Failure, GroupJob};
 pub use history::{HistoryEntry, Page, Seek};
 pub use inbox::Inboxes;
 pub use poller::{Poller, RefreshTrigger};
 pub use queue::{ClaimOutcome, Consumer, Queue};
 pub use tail::{await_commits, follow_commits};
-pub use timer::Timer;
+pub use queue::timer::Timer;
 
-use crate::cluster::hints::Hints;
+use crate::cluster::peers::hints::Hints;
 use crate::net::writer::Writer;
 use crate::store::Store;
 use hubbub_hub::{TurnContext, Now};

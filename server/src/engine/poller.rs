@@ -2,12 +2,12 @@
 //! lost.
 
 use super::{Barrier, Engine, POLL_INTERVAL};
-use crate::cluster::hints::{Hint, HintSubscription};
+use crate::cluster::peers::hints::{Hint, HintSubscription};
 use crate::cluster::ServerManager;
 use crate::net::writer::Writer;
 use crate::rt;
 use futures::future::{select, Either};
-use hubbub_shared::refusal::ProtocolError;
+use hubbub_shared::protocol::error::ProtocolError;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;

@@ -1,14 +1,15 @@
 //! Stores scheduled messages as durable timers and enforces their quotas.
 //!
-//! Authorization is the caller's responsibility. Due messages are published by `crate::scheduler`.
+//! Authorization is the caller's responsibility. Due messages are published by `crate::app::scheduler`.
 
 use super::{Engine, Queue, Timer, POLL_INTERVAL};
 use hubbub_hub::quota::{exceeded, network, Tenant};
-use hubbub_hub::{memory, Principal};
-use hubbub_shared::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BYTES_PER_TENANT};
+use hubbub_hub::quota::memory;
+use hubbub_hub::Principal;
+use hubbub_shared::protocol::limits::{MAX_SCHEDULED_BYTES, MAX_SCHEDULED_BYTES_PER_TENANT};
 use hubbub_shared::message::Message;
-use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::queue::{self, QueueId};
 use hubbub_store::repository::{self, schedule};
 use hubbub_store::{Error, Sql};

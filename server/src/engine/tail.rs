@@ -1,4 +1,4 @@
-//! Catch-up reads for durable messages that did not arrive in order. See [`hubbub_hub::tail`].
+//! Catch-up reads for durable messages that did not arrive in order. See [`hubbub_hub::channel::tail`].
 
 use super::POLL_INTERVAL;
 use crate::net::writer::Writer;
@@ -6,8 +6,8 @@ use crate::rt;
 use crate::store::Store;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{TurnContext, CloseReason, Hub, Now, MessageBatch, Timestamp};
-use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::{Page, Record};
 use std::future::poll_fn;

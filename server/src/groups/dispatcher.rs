@@ -7,7 +7,7 @@
 //! A retried job returns to the queue with a delay and may then be claimed by any server. The
 //! choice between retrying and dead-lettering is made in [`hubbub_hub::groups`].
 
-use crate::cluster::hints::{Hint, HintSubscription};
+use crate::cluster::peers::hints::{Hint, HintSubscription};
 use crate::engine::{Engine, Envelope, Failure};
 use crate::net::writer::Writer;
 use crate::operations::{DeadLetterQuotas, Server, StageOutcome};

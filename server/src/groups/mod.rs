@@ -6,7 +6,7 @@
 mod dispatcher;
 mod quota;
 
-use crate::cluster::hints::Hint;
+use crate::cluster::peers::hints::Hint;
 use crate::engine::{ClaimOutcome, Consumer, Engine, Poller, POLL_INTERVAL};
 use crate::net::writer::Writer;
 use crate::operations::{group_definition, Result, Server};
@@ -17,9 +17,9 @@ use futures::future::{join_all, pending};
 use hubbub_hub::groups::GroupId;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{TurnContext, Now};
-use hubbub_shared::limits::CONSUMER_GROUP_TTL;
-use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::Code;
+use hubbub_shared::protocol::limits::CONSUMER_GROUP_TTL;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::error::Code;
 use hubbub_store::repository::groups::{self, DEAD_LETTER_QUEUE};
 use hubbub_store::repository::queue::{Claim, Job};
 use std::collections::HashMap;

@@ -1,7 +1,7 @@
 //! Audit logging of failed logins and access control changes. Secrets are never logged.
 
 use hubbub_hub::{Client, LogLimit};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, family::Family};
 use std::collections::BTreeMap;

@@ -1,14 +1,15 @@
 //! The accept loop, which starts a connection handler for each client or rejects it if the server
 //! is full.
 
-use super::connection::{self, Detection, Protocol};
-use super::stream::Tcp;
+use super::connection_handler::{self, Detection, Protocol};
+use super::tcp::Tcp;
 use super::tls::TlsAcceptor;
 use super::writer::Writer;
 use crate::rt::{self, Acceptor, Socket};
-use hubbub_hub::{memory, TurnContext, Client, CloseReason, Format, Hub, LogLimit, Now};
+use hubbub_hub::quota::memory;
+use hubbub_hub::{TurnContext, Client, CloseReason, Format, Hub, LogLimit, Now};
 use hubbub_shared::encoding::Outgoing;
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use socket2::{Domain, TcpKeepalive, Type};
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -122,7 +123,7 @@ impl Listener {
                 None => Box::new(tcp),
                 Some(tls) => tls.accept(tcp, addr),
             };
-            return connection::start(writer, port, stream, addr);
+            return connection_handler::start(writer, port, stream, addr);
         }
 
         writer.hub.counters.clients_rejected.add(1);

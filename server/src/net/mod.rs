@@ -1,10 +1,10 @@
 //! The transport layer: accepts connections, detects their protocol and performs socket I/O.
 //!
-//! Individual protocols plug in through [`connection::Protocol`].
+//! Individual protocols plug in through [`connection_handler::Protocol`].
 
-pub mod connection;
+pub mod connection_handler;
 pub mod listener;
-pub mod stream;
+pub mod tcp;
 pub mod tls;
 pub mod websocket;
 pub mod writer;

@@ -5,7 +5,7 @@
 //! encodes a message once per recipient.
 
 use hubbub_hub::Client;
-use hubbub_shared::refusal::Code;
+use hubbub_shared::protocol::error::Code;
 use std::io::Cursor;
 use tungstenite::protocol::frame::coding::{CloseCode, Control, Data, OpCode};
 use tungstenite::protocol::frame::FrameHeader;

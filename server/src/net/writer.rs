@@ -5,12 +5,12 @@
 //! single write. Large fan-outs go to a separate bulk queue, where they cannot delay short replies.
 //! If a stream would block, a dedicated task drains that recipient's outbox.
 
-use super::stream::SocketCounter;
+use super::tcp::SocketCounter;
 use crate::rt;
 use futures::task::AtomicWaker;
 use hubbub_hub::outbox::{Chunk, NextWrite, Outbox};
 use hubbub_hub::{TurnContext, Client, DirtyOutboxes, CloseReason, Hub, Now, Remote, Stream, MAX_WORK};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::io::ErrorKind;

@@ -4,61 +4,41 @@
 //! hub. [`run`] first checks the permissions that the command table declares. Publishes bypass it,
 //! and are authorized by [`Server::authorize_publish`] in the `publish` module.
 
-mod access;
-mod acl_change;
-mod admission;
-mod channel_list;
+mod auth;
 mod channels;
 mod clients;
 mod context;
-mod dead_letters;
-mod durable;
-mod enforce;
-mod enqueue;
-mod foreign;
+mod broker_compat;
 mod groups;
-mod idempotency;
-mod incoming;
-mod latest;
-mod logins;
-mod membership;
-mod memory_pages;
-mod metadata;
 mod mqtt;
-mod offline;
-mod ongoing;
-mod ownership;
-mod passwords;
 mod publish;
 mod replay;
 mod schedules;
 mod server;
 mod services;
-mod slow;
-mod transfer;
 
 pub use channels::check_channel_count;
 pub use context::{reply_done, spawn_then, validate_short_text, RequestContext, Call, Caller, Outcome, Continuation, Result, Server};
-pub use dead_letters::{DeadLetterQuotas, StageOutcome};
-pub use durable::PublishAck;
-pub use foreign::PublishBatch;
-pub use incoming::Incoming;
-pub use latest::replay_latest;
-pub use logins::PendingLogin;
-pub use membership::group_definition;
-pub use metadata::ChannelUpdate;
-pub use ongoing::CommandSlot;
+pub use groups::dead_letters::{DeadLetterQuotas, StageOutcome};
+pub use publish::durable::PublishAck;
+pub use broker_compat::PublishBatch;
+pub use publish::incoming::Incoming;
+pub use replay::latest::replay_latest;
+pub use auth::login::PendingLogin;
+pub use groups::create::group_definition;
+pub use channels::metadata::ChannelUpdate;
+pub use context::suspended::CommandSlot;
 pub use publish::{publish_one, PublishGrant, Messages, PublishFuture};
 pub use replay::{check_database, replay, ReplayMode, ReplayStart};
 pub use schedules::{cancel_notification, parse_due, schedule_notification, list_scheduled, DueTime};
 pub use server::DEFAULT_DRAIN_TIMEOUT;
-pub use slow::{ClientTask, BlockingTask};
+pub use context::task::{ClientTask, BlockingTask};
 
 pub use crate::services::NewRequest;
 
-use hubbub_shared::access::{SubjectKind, Permission};
-use hubbub_shared::command::{ArgKind, RequiredAccess, Value};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use hubbub_shared::protocol::command::{ArgKind, RequiredAccess, Value};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::Op;
 
 /// Authorizes and runs a command.
@@ -86,21 +66,21 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Servers => server::servers,
         Op::Ping => server::ping,
         Op::Stats => server::stats,
-        Op::Login => logins::login,
-        Op::Access => access::access,
-        Op::Account => access::account,
-        Op::Password => access::password,
-        Op::Token => access::token,
-        Op::Allow => access::allow,
-        Op::Deny => access::deny,
-        Op::Kick => access::kick,
-        Op::Ban => access::ban,
-        Op::Unban => access::unban,
+        Op::Login => auth::login::login,
+        Op::Access => auth::access,
+        Op::Account => auth::account,
+        Op::Password => auth::password,
+        Op::Token => auth::token,
+        Op::Allow => auth::allow,
+        Op::Deny => auth::deny,
+        Op::Kick => auth::kick,
+        Op::Ban => auth::ban,
+        Op::Unban => auth::unban,
         Op::Drain | Op::Shutdown => server::drain,
-        Op::Channels => channel_list::channels,
-        Op::Create => metadata::create,
-        Op::Delete => metadata::delete,
-        Op::Topic => metadata::topic,
+        Op::Channels => channels::list::channels,
+        Op::Create => channels::metadata::create,
+        Op::Delete => channels::metadata::delete,
+        Op::Topic => channels::metadata::topic,
         Op::Subscribe => channels::subscribe,
         Op::Unsubscribe => channels::unsubscribe,
         Op::Ack => groups::ack,
@@ -114,7 +94,7 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
         Op::Unretain => mqtt::unretain,
         Op::Sessions => mqtt::sessions,
         Op::Discard => mqtt::discard,
-        Op::Import => transfer::import,
+        Op::Import => channels::transfer::import,
         Op::Schedule => schedules::schedule,
         Op::Schedules => schedules::schedules,
         Op::Cancel => schedules::cancel,
@@ -129,7 +109,7 @@ pub fn run(call: Call<'_>) -> Result<Outcome> {
 }
 
 /// Checks that the caller has the permissions that the command's
-/// [`CommandSpec`](hubbub_shared::command::CommandSpec) requires.
+/// [`CommandSpec`](hubbub_shared::protocol::command::CommandSpec) requires.
 fn check_permissions(call: &Call<'_>) -> Result<()> {
     let Call { server, caller, command, .. } = call;
     let (access, login) = (&server.access, caller.login.as_deref());

@@ -4,11 +4,11 @@ use super::context::{reply_done, spawn_then, Call, Outcome, Result, Server};
 use crate::engine::Hint;
 use crate::store::Store;
 use hubbub_hub::Timestamp;
-use hubbub_shared::limits::MAX_LIST_ROWS;
+use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
 use hubbub_shared::names::{validate_channel_name, quote, Pattern};
-use hubbub_shared::refusal::{Code, ProtocolError};
-use hubbub_shared::reply::{Reply, RetainedInfo, RetainedReply, SessionInfo, SessionsReply};
-use hubbub_store::repository::{retained, sessions};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::{Reply, RetainedInfo, RetainedReply, SessionInfo, SessionsReply};
+use hubbub_store::repository::mqtt::{retained, sessions};
 use std::sync::Arc;
 
 /// Estimated upper bound on the size of one row in a list reply, in bytes.

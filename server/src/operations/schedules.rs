@@ -5,19 +5,19 @@
 
 use super::context::{reply_done, spawn_then, RequestContext, Call, Caller, Outcome, Result, Server};
 use super::publish::{parse_message, PublishFuture};
-use crate::access::records::Token;
-use crate::access::{AccessControl, Visibility};
+use crate::auth::records::Token;
+use crate::auth::{AccessControl, Visibility};
 use crate::engine::schedules::{scoped_key, Envelope, Schedule, Schedules, Sender};
 use chrono::{DateTime, Local};
 use hubbub_hub::quota::{network, Tenant};
 use hubbub_hub::{check_size, TurnContext, Now, Principal, Timestamp, ANONYMOUS_PREFIX};
-use hubbub_shared::access::{SubjectKind, Permission};
-use hubbub_shared::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use hubbub_shared::protocol::limits::{MAX_LIST_ROWS, MAX_SCHEDULE_AHEAD, MAX_SCHEDULE_KEY_BYTES};
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{validate_channel_name, is_inbox, quote, ClientName, Pattern};
-use hubbub_shared::refusal::{Code, ProtocolError};
-use hubbub_shared::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
-use hubbub_shared::{clock, duration};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::{Reply, ScheduleInfo, ScheduleReply, SchedulesReply};
+use hubbub_shared::{datetime, duration};
 use hubbub_store::repository::queue::Lease;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -108,7 +108,7 @@ pub fn parse_due(text: &str, now_ms: i64) -> Result<DueTime> {
     let relative = delay.map(|delay| now_ms.saturating_add(delay.as_millis().try_into().unwrap_or(i64::MAX)));
     let rfc3339 = || Some(DateTime::parse_from_rfc3339(text).ok()?.timestamp_millis());
     let unix = || text.parse::<i64>().ok().and_then(|seconds| seconds.checked_mul(1000));
-    let local = || Some(clock::parse(text, &Local::now()).ok()?.timestamp_millis());
+    let local = || Some(datetime::parse(text, &Local::now()).ok()?.timestamp_millis());
 
     let Some(due_ms) = relative.or_else(rfc3339).or_else(unix).or_else(local) else {
         return invalid(format!(

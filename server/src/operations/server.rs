@@ -1,10 +1,10 @@
 //! Commands that inspect or control the server itself.
 
 use super::context::{reply_done, run_incrementally, Call, Outcome, Result, Server};
-use hubbub_hub::memory;
-use hubbub_shared::command::{two_word_aliases, Encodings, CommandSpec, COMMANDS};
-use hubbub_shared::refusal::ProtocolError;
-use hubbub_shared::reply::{HelpReply, CommandHelp, PongReply, Reply, ServersReply, StatsReply};
+use hubbub_hub::quota::memory;
+use hubbub_shared::protocol::command::{two_word_aliases, Encodings, CommandSpec, COMMANDS};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::reply::{HelpReply, CommandHelp, PongReply, Reply, ServersReply, StatsReply};
 use std::time::Duration;
 
 /// The default drain timeout, which leaves time for outboxes to empty.

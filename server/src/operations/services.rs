@@ -1,17 +1,17 @@
 //! Commands for offering services, sending requests to them and responding.
 
 use super::context::{reply_done, gather_list, payload, reply_after_sync, Call, Caller, Outcome, Result, Server};
-use crate::access::AccessControl;
-use crate::cluster::lists;
-use crate::cluster::questions::PeerRequest;
+use crate::auth::AccessControl;
+use crate::cluster::rpc::lists;
+use crate::cluster::rpc::PeerRequest;
 use crate::services::{Authorizer, NewRequest};
 use hubbub_hub::{TurnContext, Client};
-use hubbub_shared::access::{SubjectKind, Permission};
+use hubbub_shared::protocol::access::{SubjectKind, Permission};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::limits::{DEFAULT_REQUEST_TIMEOUT, MAX_REQUEST_TIMEOUT};
+use hubbub_shared::protocol::limits::{DEFAULT_REQUEST_TIMEOUT, MAX_REQUEST_TIMEOUT};
 use hubbub_shared::names::validate_channel_name;
-use hubbub_shared::refusal::ProtocolError;
-use hubbub_shared::reply::{Done, Reply, TextReply};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::reply::{Done, Reply, TextReply};
 use std::sync::Arc;
 use std::time::Duration;
 

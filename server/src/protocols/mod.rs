@@ -3,6 +3,7 @@
 //! Each protocol translates between its wire format and operations. Protocols never import each
 //! other.
 
+pub(crate) mod ntfy;
 pub mod http;
 pub mod legacy;
 pub mod mqtt;
@@ -17,8 +18,9 @@ use crate::operations::Server;
 use crate::rt;
 use futures::future::BoxFuture;
 use http::{HttpConnection, HttpContext};
-use hubbub_hub::{format, TurnContext, Format, Now};
-use hubbub_shared::refusal::ProtocolError;
+use hubbub_hub::outbox::format;
+use hubbub_hub::{TurnContext, Format, Now};
+use hubbub_shared::protocol::error::ProtocolError;
 use legacy::{blob, fleet, persistent, points};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

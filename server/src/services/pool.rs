@@ -7,7 +7,7 @@
 use super::fair_queue::{FairQueue, EntryKey, Flow};
 use crate::supervisor;
 use hubbub_builtin::CancellationFlag;
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 

@@ -7,10 +7,10 @@ use super::service::Service;
 use super::{Services, ARCHIVE_KEY};
 use hubbub_hub::{TurnContext, Hub, HistoryLimits, PendingCommand, Remote, Since};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::event::Message;
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::protocol::event::Message;
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -69,7 +69,7 @@ pub enum Lookup {
     /// The latest messages of a channel, at most `limit`. The result is a [`HistoryReply`], or null
     /// if no stored messages match.
     ///
-    /// [`HistoryReply`]: hubbub_shared::reply::HistoryReply
+    /// [`HistoryReply`]: hubbub_shared::protocol::reply::HistoryReply
     Last {
         channel: String,
         /// The lower bound of the messages to return.
@@ -358,7 +358,7 @@ impl Services {
         let pending = Box::new(Pending {
             reply_to: ReplyTo::Server(server.clone(), id),
             started: turn.now.instant,
-            deadline: turn.now.instant + timeout.min(hubbub_shared::limits::MAX_REQUEST_TIMEOUT),
+            deadline: turn.now.instant + timeout.min(hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT),
             kind: PendingKind::Request(Request {
                 from,
                 service: service.into(),

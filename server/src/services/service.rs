@@ -46,7 +46,7 @@ impl Provider {
 impl Service {
     /// Creates a service without providers.
     pub fn new(about: &str) -> Self {
-        let max_latency_us = hubbub_shared::limits::MAX_REQUEST_TIMEOUT.as_micros() as u64;
+        let max_latency_us = hubbub_shared::protocol::limits::MAX_REQUEST_TIMEOUT.as_micros() as u64;
         let latencies = Histogram::new_with_bounds(1, max_latency_us, 1).expect("the bounds are constants");
         Service {
             about: about.to_owned(),

@@ -2,8 +2,9 @@
 
 use super::*;
 use hubbub_hub::outbox::NextWrite;
-use hubbub_hub::{format, CloseReason, Now};
-use hubbub_shared::limits::Limits;
+use hubbub_hub::outbox::format;
+use hubbub_hub::{CloseReason, Now};
+use hubbub_shared::protocol::limits::Limits;
 use std::net::SocketAddr;
 
 pub(super) const BUILTINS: &[Builtin] = &[

@@ -5,8 +5,8 @@
 //! the cache's version, as after a long outage or a restore from backup, all rows are reloaded. A
 //! corrupt row fails the whole read, because skipping it could lose a deny rule or a ban.
 
-use crate::access::records::{Account, Ban, Changes, Role, Token, Version, EVERYONE};
-use crate::access::{AccessControl, AclCache};
+use crate::auth::records::{Account, Ban, Changes, Role, Token, Version, EVERYONE};
+use crate::auth::{AccessControl, AclCache};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::Principal;
 use hubbub_shared::encoding::Payload;

@@ -1,7 +1,7 @@
 //! User-facing descriptions of the database's replication state and write errors.
 
-use hubbub_shared::refusal::{Code, ProtocolError};
-use hubbub_shared::reply::StoreInfo;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::{Error, ErrorKind, Replication};
 
 /// Describes the replication state for `servers` and `/v1/health`. Returns `None` for a healthy

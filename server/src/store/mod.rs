@@ -7,26 +7,27 @@
 pub mod acl;
 mod archive;
 mod health;
-mod policy;
-mod saver;
-mod transact;
+mod retention_policy;
+mod history_writer;
+mod transaction;
 
 pub use archive::{import, to_message, timestamp_and_hlc, DatabaseArchive};
-pub use policy::{to_stored_retention, from_stored_retention, stored_rules, RetentionPolicy};
-pub use saver::to_stored_record;
+pub use retention_policy::{to_stored_retention, from_stored_retention, stored_rules, RetentionPolicy};
+pub use history_writer::to_stored_record;
 
-use crate::data_dir::{Flag, Marker};
+use crate::files::data_dir::{Flag, Marker};
 use crate::services::fair_queue::{FairQueue, Flow};
 use futures::channel::oneshot;
 use futures::FutureExt;
 use hubbub_hub::quota::Tenant;
-use hubbub_hub::{memory, AcceptedBatch, TurnContext, CommitReceipt, Hub, RestoredChannel};
-use hubbub_shared::refusal::ProtocolError;
-use hubbub_shared::reply::StoreInfo;
+use hubbub_hub::quota::memory;
+use hubbub_hub::{AcceptedBatch, TurnContext, CommitReceipt, Hub, RestoredChannel};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::reply::StoreInfo;
 use hubbub_store::repository::{channels, history};
 use hubbub_store::{WriteIntent, Database, Durability, Error, ErrorKind, Replication, Reader, Transaction};
 use parking_lot::{Condvar, Mutex};
-use saver::{NextTick, HistoryWriter};
+use history_writer::{NextTick, HistoryWriter};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -114,7 +115,7 @@ pub fn restore(database: &mut dyn Database, policy: &RetentionPolicy, hub: &Hub)
     })?;
 
     // Not fatal, because the server must be able to start on a full disk in order to free space.
-    if let Err(error) = policy::store_retention(database, &new_retention, metadata_version) {
+    if let Err(error) = retention_policy::store_retention(database, &new_retention, metadata_version) {
         log::warn!("cannot apply --keep to the stored channels: {error}");
     }
 
@@ -201,7 +202,7 @@ impl Store {
         let read = move || {
             while pending_reads.recv_blocking().is_ok() {
                 let Some((_, read)) = queue.reads.lock().pop() else { continue };
-                reader.set_expiry(saver::expiry(&reader_hub));
+                reader.set_expiry(history_writer::expiry(&reader_hub));
                 let _ = callbacks.send_blocking(vec![read(&mut *reader)]);
             }
             Ok(())

@@ -8,9 +8,9 @@ mod names;
 
 pub use names::{group_name, NameSyntax, SUBJECTS, TOPICS};
 
-use hubbub_shared::limits::MAX_HEADERS;
+use hubbub_shared::protocol::limits::MAX_HEADERS;
 use hubbub_shared::message::{Headers, BASE64};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 
 /// The serialized headers of a message whose only header is [`BASE64`].
 pub const ONLY_BASE64: &str = r#"{"encoding":"base64"}"#;

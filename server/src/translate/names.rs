@@ -9,7 +9,7 @@
 
 use super::is_printable;
 use hubbub_shared::names::{validate_channel_name, validate_client_name, token, Pattern, SYSTEM_PREFIXES};
-use hubbub_shared::refusal::ProtocolError;
+use hubbub_shared::protocol::error::ProtocolError;
 use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::sync::Arc;

@@ -4,10 +4,10 @@
 //! `entry` set to `''` (or `'-'` for a deletion), so that `hubbubd migrate` can merge more files
 //! later without undoing a deletion.
 
-use crate::access::records::{Account, Ban, Changes, Token, EVERYONE};
-use crate::access::AclCache;
+use crate::auth::records::{Account, Ban, Changes, Token, EVERYONE};
+use crate::auth::AclCache;
 use crate::store::acl;
-use hubbub_shared::access::{Access, Subject};
+use hubbub_shared::protocol::access::{Access, Subject};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::{Item, Message};
 use hubbub_shared::names::fold_case;

@@ -4,7 +4,7 @@ use crate::engine::attachments::{self, MIN_CHARGE, RETENTION_MS};
 use anyhow::Context;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::Now;
-use hubbub_shared::limits::MAX_ATTACHMENT_BYTES;
+use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
 use hubbub_store::repository::attachment::{self, NewAttachment, CHUNK_BYTES};
 use hubbub_store::{Database, Durability, Error, Sql};
 use std::collections::HashMap;

@@ -3,8 +3,8 @@
 use crate::engine::{Envelope, GroupJob};
 use hubbub_hub::{Item, Now, Principal};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::event::Message;
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::protocol::event::Message;
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::migrate_spelling;
 use hubbub_store::repository::groups;
 use hubbub_store::repository::queue::QueueId;

@@ -6,13 +6,13 @@
 
 mod access;
 mod attachments;
-mod files;
+mod sqlite_files;
 mod groups;
 mod mqtt;
 mod schedules;
 
 pub use attachments::import_files;
-pub use files::{adopt_default_directories, check_default_file, file_has_acl, unmerged_directories};
+pub use sqlite_files::{adopt_default_directories, check_default_file, file_has_acl, unmerged_directories};
 
 use hubbub_store::{repository, Database, Durability, Error, Transaction};
 

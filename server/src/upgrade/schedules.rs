@@ -3,7 +3,7 @@
 use crate::engine::schedules::{Envelope, Schedule, Sender};
 use hubbub_hub::{Item, Principal};
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::migrate_spelling;
 use hubbub_store::repository::{queue, schedule};
 use hubbub_store::{Error, Row, Transaction};

@@ -17,7 +17,7 @@
 //! let now_ms = 1_797_532_800_000;
 //! let mut database = Sqlite::open(dir.path())?;
 //! let mut transaction = database.begin(Durability::Sync, &[])?;
-//! let hlc = hubbub_shared::message_id::MessageId::hlc_at(now_ms);
+//! let hlc = hubbub_shared::message::id::MessageId::hlc_at(now_ms);
 //! let record = Record { hlc, at_ms: now_ms, from: "ann", payload: Payload::Text("hello"), ..Record::default() };
 //! let seq = transaction.append("ops", 0, &record)?;
 //! transaction.commit()?;
@@ -36,7 +36,7 @@ mod migrations;
 mod page;
 mod postgres;
 pub mod repository;
-mod respell;
+mod name_migration;
 pub mod sql;
 mod sqlite;
 mod traits;

@@ -1,7 +1,7 @@
 //! Pages of stored messages, and the mapping between messages and columns.
 
 use crate::{Error, Payload, Record, Row};
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 
 /// Expands to the start of a `SELECT` whose rows [`Page::push`] accepts. `$2` and `$3` are the
 /// fields of [`crate::Expiry`].

@@ -143,7 +143,7 @@ pub trait Transaction: Sql {
     fn save_dedup_record(&mut self, channel: &str, prefix: &str, record: &DedupRecord, now_ms: i64) -> Result<(), Error>;
     /// Returns [`crate::repository::groups::version`], as of the start of the transaction or later.
     fn groups_version(&mut self) -> Result<i64, Error>;
-    /// Returns the version of [`crate::repository::sessions::changes`], as of the start of the transaction or later. It is read
+    /// Returns the version of [`crate::repository::mqtt::sessions::changes`], as of the start of the transaction or later. It is read
     /// together with [`Transaction::groups_version`].
     fn sessions_version(&mut self) -> Result<i64, Error>;
     /// Adds jobs to each consumer group, skipping keys that the group already has. This is on the

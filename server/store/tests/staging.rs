@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::channels;
 use hubbub_store::repository::history::{self, Query};
 use hubbub_store::repository::retention;

@@ -5,16 +5,16 @@
 
 use futures::executor::block_on;
 use hubbub_hub::{TurnContext, Hub, Now, Principal, Retention};
-use hubbub_server::access::AccessControl;
+use hubbub_server::auth::AccessControl;
 use hubbub_server::cluster::ServerManager;
 use hubbub_server::engine::{self, Engine, Seek};
 use hubbub_server::net::writer::Writer;
 use hubbub_server::operations::{Caller, Server};
 use hubbub_server::services::Services;
 use hubbub_server::store::{self, RetentionPolicy, Store};
-use hubbub_shared::limits::Limits;
+use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::message::{Headers, Message};
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{ClientName, Pattern};
 use hubbub_shared::Code;
 use hubbub_store::repository::history;

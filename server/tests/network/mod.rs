@@ -5,7 +5,7 @@
 
 #![allow(dead_code)] // each test and benchmark uses only a subset
 
-pub mod fleet;
+pub mod cluster;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};

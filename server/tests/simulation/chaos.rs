@@ -1,8 +1,8 @@
 //! The fault injection phase: random client actions, and random host, process and network failures.
 
 use crate::network::Conditions;
-use crate::people::Role;
-use crate::place::Host;
+use crate::clients::Role;
+use crate::host::Host;
 use crate::world::{trace, Time, World, MS, SEC};
 use hubbub_shared::names::Pattern;
 use std::net::SocketAddr;

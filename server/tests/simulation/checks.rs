@@ -1,8 +1,8 @@
 //! Safety invariants, which are checked on every message that a client or a server receives.
 
-use crate::people::Role;
+use crate::clients::Role;
 use crate::world::{trace, World};
-use hubbub_server::cluster::frame::RemoteBatch;
+use hubbub_server::cluster::link::frame::RemoteBatch;
 use serde_json::Value;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use uuid::Uuid;

@@ -11,12 +11,12 @@
 
 mod chaos;
 mod checks;
-mod healed;
+mod convergence;
 #[path = "../network/mod.rs"]
 mod network;
-mod people;
-mod place;
-mod wires;
+mod clients;
+mod host;
+mod connections;
 mod world;
 
 use std::panic::{catch_unwind, AssertUnwindSafe};
@@ -110,7 +110,7 @@ fn server_without_links_does_not_record_changes() {
         world.kill(host, false);
     }
     world.run_for(20 * world::SEC);
-    let client = world.connect(0, people::Role::Plain);
+    let client = world.connect(0, clients::Role::Plain);
     world.subscribe_to(client, "some.pattern.*", None);
     world.send_command(client, r#""op":"serve","service":"upper""#);
     let server = world.server(0).expect("the server is running");

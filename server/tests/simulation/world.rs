@@ -5,11 +5,11 @@
 
 use crate::checks::Checks;
 use crate::network::{Network, Conditions};
-use crate::people::SimClient;
-use crate::place::{Host, Process};
-use crate::wires::{DialAttempt, Connection};
+use crate::clients::SimClient;
+use crate::host::{Host, Process};
+use crate::connections::{DialAttempt, Connection};
 use hubbub_hub::Now;
-use hubbub_server::cluster::settlement::DialError;
+use hubbub_server::cluster::link::arbiter::DialError;
 use hubbub_server::operations::Server;
 use std::collections::BTreeMap;
 use std::fmt::Write;

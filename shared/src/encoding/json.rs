@@ -6,11 +6,11 @@ use super::escape::push_json_string;
 pub use super::scan::parse_string;
 use super::scan::Scanner;
 use super::{DirectRef, MessageRef, Payload, PublishedRef};
-use crate::command::{Command, Encodings, Value, CommandSpec, MAX_ARGS};
-use crate::limits::{MAX_COMMAND_KEYS, MAX_ID_BYTES};
+use crate::protocol::command::{Command, Encodings, Value, CommandSpec, MAX_ARGS};
+use crate::protocol::limits::{MAX_COMMAND_KEYS, MAX_ID_BYTES};
 use crate::names::quote;
-use crate::refusal::{Code, ProtocolError};
-use crate::reply::Reply;
+use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::reply::Reply;
 use std::borrow::Cow;
 use std::ops::Range;
 
@@ -410,7 +410,7 @@ pub fn push_error(id: Option<&str>, error: &ProtocolError, out: &mut Vec<u8>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Op;
+    use crate::protocol::command::Op;
 
     fn parse_error(text: &str) -> (Code, Option<&str>) {
         let failure = parse(text).expect_err(text);

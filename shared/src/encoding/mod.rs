@@ -5,7 +5,7 @@
 //! performs no I/O.
 
 pub mod escape;
-mod head;
+mod publish_prefix;
 pub mod json;
 pub mod lossy;
 mod payload;
@@ -13,13 +13,13 @@ pub mod scan;
 pub mod text;
 mod utf8;
 
-use crate::command::Command;
-use crate::limits::Limits;
-use crate::message_id::MessageId;
-use crate::refusal::{Code, ProtocolError};
-use crate::reply::Reply;
+use crate::protocol::command::Command;
+use crate::protocol::limits::Limits;
+use crate::message::id::MessageId;
+use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::reply::Reply;
 
-pub use head::PublishPrefix;
+pub use publish_prefix::PublishPrefix;
 pub use json::ParseError;
 pub use payload::{Payload, PayloadBuf, PayloadKind};
 pub use utf8::Utf8Window;

@@ -6,8 +6,8 @@
 //! So that every subscriber can parse them, the scanner is stricter than RFC 8259: it rejects lone
 //! surrogates in `\u` escapes and numbers that overflow an IEEE 754 double.
 
-use crate::limits::MAX_JSON_DEPTH;
-use crate::refusal::{Code, ProtocolError};
+use crate::protocol::limits::MAX_JSON_DEPTH;
+use crate::protocol::error::{Code, ProtocolError};
 use std::borrow::Cow;
 
 /// An error from scanning JSON.

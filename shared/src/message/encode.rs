@@ -24,7 +24,7 @@ pub fn push_batch(encoding: Encoding, first: &MessageRef<'_>, items: &[Item<'_>]
 mod tests {
     use super::*;
     use crate::encoding::Payload;
-    use crate::message_id::MessageId;
+    use crate::message::id::MessageId;
     use proptest::prelude::*;
 
     proptest! {

@@ -1,8 +1,8 @@
 //! Message headers.
 
 use crate::encoding::scan::{parse_string, Scanner};
-use crate::limits::MAX_HEADERS;
-use crate::refusal::{Code, ProtocolError};
+use crate::protocol::limits::MAX_HEADERS;
+use crate::protocol::error::{Code, ProtocolError};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;

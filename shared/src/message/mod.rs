@@ -3,6 +3,9 @@
 //! [`Message`] can own its contents and is used for storage and queues. [`Item`] borrows them, for
 //! fan-out and history.
 
+pub mod cursor;
+pub mod id;
+pub mod notification;
 pub(crate) mod encode;
 pub mod headers;
 

@@ -17,7 +17,7 @@ mod report;
 mod script;
 mod server;
 mod svg;
-mod works;
+mod scenarios;
 
 use anyhow::{bail, ensure, Context, Result};
 use clap::Parser;
@@ -26,7 +26,7 @@ use report::{Outcome, Machine, Report};
 use server::Deployment;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use works::{Scenario, SCENARIOS};
+use scenarios::{Scenario, SCENARIOS};
 
 /// Run the same scenarios against hubbubd, nats-server, redis-server and mosquitto, and compare the
 /// results.

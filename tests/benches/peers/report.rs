@@ -1,7 +1,7 @@
 //! Aggregates samples into medians and ratios, and renders them as a table or as JSON.
 
 use crate::peers::{Peer, Role};
-use crate::works::{Row, Sample, Unit, Scenario};
+use crate::scenarios::{Row, Sample, Unit, Scenario};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

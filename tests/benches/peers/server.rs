@@ -4,7 +4,7 @@
 
 use crate::peers::{Feature, Pair, Peer, Launch, Role};
 use anyhow::{bail, ensure, Context, Result};
-use hubbub_tests::postgres::{self, Postgres};
+use hubbub_tests::environment::postgres::{self, Postgres};
 use rustix::fs::statfs;
 use rustix::process::{getrlimit, setrlimit, Resource, Rlimit};
 use rustix::thread::{sched_getaffinity, sched_setaffinity, CpuSet};

@@ -10,13 +10,13 @@ mod report;
 mod script;
 mod server;
 mod svg;
-mod works;
+mod scenarios;
 
 use count::{write_stamp, Counter, Framing, STAMP_LEN};
 use peers::{RequestReply, Feature, Peer, Protocol, PEERS, DURABLE_PREFIX};
 use report::{median, Outcome, Machine, Report};
 use std::collections::BTreeMap;
-use works::{Sample, Throughput, Scenario, SCENARIOS};
+use scenarios::{Sample, Throughput, Scenario, SCENARIOS};
 
 fn peer(key: &str) -> &'static Peer {
     PEERS.iter().find(|p| p.key == key).unwrap()

@@ -3,7 +3,7 @@
 //! The reference time is when a raw client receives the same message. If the hub writes to the
 //! terminal first, the latency may be zero.
 
-use crate::floor::Baseline;
+use crate::baseline::Baseline;
 use crate::publisher::{wait_subscribed, Echo};
 use crate::table::Table;
 use crate::{millis, find_text, Options, Pauses, TIMEOUT};

@@ -1,6 +1,6 @@
 //! Measures keystroke echo latency, when idle and during a flood in the open channel.
 
-use crate::floor::Baseline;
+use crate::baseline::Baseline;
 use crate::publisher::{wait_subscribed, Flood};
 use crate::table::Table;
 use crate::{millis, find_text, Options, Pauses, TIMEOUT};

@@ -17,7 +17,7 @@
 
 mod arrival;
 mod flood;
-mod floor;
+mod baseline;
 mod keys;
 mod publisher;
 mod start;

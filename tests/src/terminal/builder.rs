@@ -2,7 +2,8 @@
 
 use super::screen::Shared;
 use super::{pty_size, Terminal};
-use crate::{binaries, Hub};
+use crate::process::binaries;
+use crate::Hub;
 use portable_pty::{native_pty_system, CommandBuilder};
 use std::collections::BTreeMap;
 use std::ffi::OsString;

@@ -6,15 +6,15 @@
 //! as it would in a real terminal.
 
 mod builder;
-mod ears;
+mod callbacks;
 mod keys;
-mod normal;
+mod normalize;
 mod screen;
 mod snapshot;
 
 pub use builder::Builder;
 pub use keys::Button;
-pub use normal::normalize;
+pub use normalize::normalize;
 pub use screen::{Modes, View};
 pub use snapshot::assert_screen;
 

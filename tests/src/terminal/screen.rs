@@ -1,6 +1,6 @@
 //! The emulated screen, updated by the terminal's threads and observed by the test.
 
-use super::ears::Xterm;
+use super::callbacks::Xterm;
 use super::lock;
 use super::Input;
 use std::io::{Read, Write};

@@ -1,7 +1,8 @@
 //! Worst-case HTTP workloads.
 
 use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
-use crate::{http, Hub};
+use crate::client::http;
+use crate::Hub;
 use serde_json::json;
 
 pub(super) const WORKLOADS: &[Workload] = &[

@@ -8,7 +8,7 @@ mod mqtt;
 mod native;
 mod nats;
 
-use crate::brokers::{Connect, Nats};
+use crate::client::brokers::{Connect, Nats};
 use crate::{process, wait, Hub, Socket};
 use std::io::{ErrorKind, Read};
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -86,7 +86,7 @@ impl Protocol {
             }
             Protocol::Http => {
                 let mut socket = hub.socket();
-                Box::new(move || drop(crate::http::request_on(&mut socket, "GET /v1/health", &[], "").ok()))
+                Box::new(move || drop(crate::client::http::request_on(&mut socket, "GET /v1/health", &[], "").ok()))
             }
             Protocol::Mqtt => {
                 let mut client = Connect::default().connect(hub);

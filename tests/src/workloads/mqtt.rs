@@ -1,7 +1,7 @@
 //! Worst-case MQTT workloads.
 
 use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
-use crate::brokers::{packet, text, Connect};
+use crate::client::brokers::{packet, text, Connect};
 use crate::{noise, Hub};
 
 pub(super) const WORKLOADS: &[Workload] = &[

@@ -1,7 +1,7 @@
 //! Worst-case NATS workloads.
 
 use super::{drain, Measure, Workload, BULK_LATENCY_LIMIT, LATENCY_LIMIT};
-use crate::brokers::Nats;
+use crate::client::brokers::Nats;
 use crate::{noise, wait, Encoding, Hub};
 
 pub(super) const WORKLOADS: &[Workload] = &[

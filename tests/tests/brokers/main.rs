@@ -3,16 +3,16 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod compared;
-mod crossing;
+mod differential;
+mod cross_protocol;
 mod mqtt;
 mod names;
 mod nats;
 mod retained;
-mod rights;
+mod permissions;
 mod sessions;
-mod shared;
-mod tours;
+mod shared_subscriptions;
+mod libraries;
 
 /// Options that open an MQTT and a NATS listener on ephemeral ports.
 const PORTS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];

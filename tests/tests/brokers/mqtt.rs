@@ -1,7 +1,7 @@
 //! MQTT behavior that client libraries hide: flow control, retransmission, timeouts and WebSocket
 //! framing.
 
-use hubbub_tests::brokers::{packet, text, Connect};
+use hubbub_tests::client::brokers::{packet, text, Connect};
 use hubbub_tests::{noise, wait, Encoding, Hub};
 
 #[test]

@@ -1,7 +1,7 @@
 //! Unicode channel names across protocols.
 
 use crate::PORTS;
-use hubbub_tests::brokers::{packet, text, Connect, Mqtt, Nats};
+use hubbub_tests::client::brokers::{packet, text, Connect, Mqtt, Nats};
 use hubbub_tests::{Cluster, Encoding, Hub, Socket};
 use serde_json::json;
 

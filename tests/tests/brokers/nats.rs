@@ -1,8 +1,8 @@
 //! NATS clients: services, clustering, durable channels and transports.
 
 use crate::PORTS;
-use hubbub_tests::brokers::Nats;
-use hubbub_tests::others::python;
+use hubbub_tests::client::brokers::Nats;
+use hubbub_tests::process::third_party::python;
 use hubbub_tests::{hub, Cluster, Encoding, Hub, Socket};
 use rustix::process::Signal;
 use serde_json::json;

@@ -1,7 +1,7 @@
 //! The handover from a new subscription's retained message to live delivery, when live messages are
 //! delayed by a commit or a link.
 
-use hubbub_tests::brokers::Connect;
+use hubbub_tests::client::brokers::Connect;
 use hubbub_tests::{Cluster, Hub};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Persistent MQTT sessions and retained messages across reconnects, restarts and servers.
 
-use hubbub_tests::brokers::{packet, text, Connect};
+use hubbub_tests::client::brokers::{packet, text, Connect};
 use hubbub_tests::{on_every_store, Cluster, Storage, Encoding, Hub};
 
 const APP: Connect<'_> =

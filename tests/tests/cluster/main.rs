@@ -3,26 +3,16 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod membership;
+mod failures;
+mod messaging;
 mod access;
-mod answers;
-mod asking;
-mod catching_up;
-mod crashes;
-mod deleting;
-mod discovery;
-mod intruders;
+mod link_congestion;
+mod queries;
+mod channel_deletion;
 mod library;
-mod load;
-mod losses;
-mod messages;
-mod partitions;
-mod repeating;
-mod requests;
-mod rolling;
-mod schedules;
-mod secrets;
 
-use hubbub_tests::network as namespaces;
+use hubbub_tests::environment::network as namespaces;
 use hubbub_tests::{wait, Client, Cluster, Encoding, Event};
 use std::collections::HashMap;
 use std::time::Duration;

@@ -3,8 +3,8 @@
 //! The clients publish, subscribe, provide and call services, request lists, and reconnect when
 //! they lose their server. All of their traffic is passed to the checker.
 
-use crate::promises::Checker;
-use crate::record::{Entry, Fault, Time};
+use crate::guarantees::Checker;
+use crate::history::{Entry, Fault, Time};
 use fastrand::Rng;
 use rustix::event::{poll, PollFd, PollFlags, Timespec};
 use serde_json::{json, Value};

@@ -1,11 +1,8 @@
 //! Checks message delivery: who must receive each message, how often and in which order, and
 //! whether losses are detectable.
 
-use crate::promises::{
-    Violations, CLOSING_COMES, COUNTED, LOSS_SHOWS, ONE_COPY, ONE_MEMBER, ONE_NAME, ORDER, REACHES_ALL,
-    SUBSCRIBERS,
-};
-use crate::record::{Conn, Entry, History, Time, CONVERGENCE_TIME};
+use crate::guarantees::{Violations, CLOSING_COMES, COUNTED, LOSS_SHOWS, ONE_COPY, ONE_MEMBER, ONE_NAME, ORDER, REACHES_ALL, SUBSCRIBERS};
+use crate::history::{Conn, Entry, History, Time, CONVERGENCE_TIME};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Checks that the `$sys.client.*` and `$sys.server.*` events that each watcher receives are
 //! consistent, and converge on the actual state.
 
-use crate::promises::{Violations, CLOSED_ONCE, EVENTS};
-use crate::record::{Entry, History, Time};
+use crate::guarantees::{Violations, CLOSED_ONCE, EVENTS};
+use crate::history::{Entry, History, Time};
 use serde_json::Value;
 use std::collections::HashMap;
 
@@ -94,7 +94,7 @@ impl EventChecker {
 
 impl Watcher {
     /// Applies an event. Returns the violation if it contradicts earlier events.
-    fn apply(&mut self, event: &str, data: &Value) -> Option<(crate::promises::Promise, &'static str)> {
+    fn apply(&mut self, event: &str, data: &Value) -> Option<(crate::guarantees::Promise, &'static str)> {
         let id = |key: &str| data[key].as_str().unwrap_or_default().to_owned();
         match event {
             "client.opened" => {

@@ -6,15 +6,15 @@
 
 #![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
-mod answers;
+mod replies;
 mod clients;
 mod delivery;
 mod durable;
 mod events;
-mod faults;
+mod injection;
 mod lists;
-mod promises;
-mod record;
+mod guarantees;
+mod history;
 mod tests;
 
 use clients::Clients;
@@ -22,8 +22,8 @@ use fastrand::Rng;
 use hubbub_tests::cluster::NAMES;
 use hubbub_tests::{wait, Cluster, Network};
 use lists::View;
-use promises::AGREE;
-use record::Entry;
+use guarantees::AGREE;
+use history::Entry;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -74,14 +74,14 @@ fn guarantees_hold_under_faults() {
         clients.open_transcript(&transcript);
         for server in 0..count {
             let now = clients.now();
-            clients.record(now, &faults::started_entry(&cluster, server));
+            clients.record(now, &injection::started_entry(&cluster, server));
         }
 
         clients.reset_joiners();
         clients.is_active = true;
-        let steps = faults::choose(&mut rng, FAULTS_PER_ROUND, count, network.is_some());
+        let steps = injection::choose(&mut rng, FAULTS_PER_ROUND, count, network.is_some());
         let _ = writeln!(summary, "round {round} at {:.3?}: {steps:?}", clients.now());
-        clients.run_during(|log| faults::inject(&steps, &mut cluster, network.as_deref(), log));
+        clients.run_during(|log| injection::inject(&steps, &mut cluster, network.as_deref(), log));
         finish_round(&mut clients, &cluster);
 
         let delivery = &clients.checker.delivery;

@@ -2,8 +2,8 @@
 //! in valid ones.
 
 use crate::lists::{differences, View};
-use crate::promises::{self, Checker, Promise};
-use crate::record::{Entry, Fault, Time};
+use crate::guarantees::{self, Checker, Promise};
+use crate::history::{Entry, Fault, Time};
 use serde_json::{json, Value};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,86 +26,86 @@ open 2 1
 /// `publish N SEQ` is a publish by client 1 with its reply, `deliver C N SEQ` is its delivery to
 /// client C, and `wait S` advances time by S seconds.
 const INVALID: &[(Promise, &str)] = &[
-    (promises::ONE_ANSWER, r#"1 > {"op":"ping","id":9}"#),
-    (promises::ONE_ANSWER, "1 > {\"op\":\"ping\",\"id\":9}\n1 < {\"re\":9,\"ok\":{}}\n1 < {\"re\":9,\"ok\":{}}"),
-    (promises::ORDER, "publish 5 2\npublish 6 1\ndeliver 2 6 1\ndeliver 2 5 2"),
-    (promises::COUNTED, "publish 5 1\ndeliver 2 5 1\npublish 6 3\ndeliver 2 6 3"),
-    (promises::COUNTED, "publish 5 1\npublish 6 2\ndeliver 2 6 2\ndeliver 2 5 1"),
-    (promises::COUNTED, "system 2 joined 4 x-1\nsystem 2 joined 6 y-1"),
-    (promises::ONE_NAME, "publish 5 1\ndeliver 2 5 1\npublish 6 1\ndeliver 2 6 1"),
-    (promises::ONE_COPY, "publish 5 1\ndeliver 2 5 1\ndeliver 2 5 1"),
+    (guarantees::ONE_ANSWER, r#"1 > {"op":"ping","id":9}"#),
+    (guarantees::ONE_ANSWER, "1 > {\"op\":\"ping\",\"id\":9}\n1 < {\"re\":9,\"ok\":{}}\n1 < {\"re\":9,\"ok\":{}}"),
+    (guarantees::ORDER, "publish 5 2\npublish 6 1\ndeliver 2 6 1\ndeliver 2 5 2"),
+    (guarantees::COUNTED, "publish 5 1\ndeliver 2 5 1\npublish 6 3\ndeliver 2 6 3"),
+    (guarantees::COUNTED, "publish 5 1\npublish 6 2\ndeliver 2 6 2\ndeliver 2 5 1"),
+    (guarantees::COUNTED, "system 2 joined 4 x-1\nsystem 2 joined 6 y-1"),
+    (guarantees::ONE_NAME, "publish 5 1\ndeliver 2 5 1\npublish 6 1\ndeliver 2 6 1"),
+    (guarantees::ONE_COPY, "publish 5 1\ndeliver 2 5 1\ndeliver 2 5 1"),
     (
-        promises::SUBSCRIBERS,
+        guarantees::SUBSCRIBERS,
         "converged\n1 > {\"op\":\"publish\",\"channel\":\"room\",\"data\":\"5\",\"id\":5}\n\
          1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":2}}\ndeliver 2 5 1",
     ),
-    (promises::CLOSING_COMES, "end 2"),
+    (guarantees::CLOSING_COMES, "end 2"),
     (
-        promises::CLOSING_COMES,
+        guarantees::CLOSING_COMES,
         "fault Drain 1\n\
          2 > {\"op\":\"publish\",\"channel\":\"room\",\"data\":\"5\",\"id\":5}\n\
          2 < {\"re\":5,\"ok\":{\"origin\":\"b-1\",\"seq\":1,\"subscribers\":1}}\n\
          2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\nend 2",
     ),
     (
-        promises::CLOSING_IS_LAST,
+        guarantees::CLOSING_IS_LAST,
         "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"a\"]}\ndeliver 2 5 1",
     ),
-    (promises::CLOSING_REASON, r#"2 < {"event":"closing","code":"slow-consumer","retry_ms":0,"try":[]}"#),
+    (guarantees::CLOSING_REASON, r#"2 < {"event":"closing","code":"slow-consumer","retry_ms":0,"try":[]}"#),
     (
-        promises::CLOSING_RETRY,
+        guarantees::CLOSING_RETRY,
         "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":900,\"try\":[\"a\"]}",
     ),
     (
-        promises::CLOSING_TRY,
+        guarantees::CLOSING_TRY,
         "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":900,\"try\":[]}",
     ),
     (
-        promises::CLOSING_TRY,
+        guarantees::CLOSING_TRY,
         "fault Drain 1\n2 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"b\"]}",
     ),
     (
-        promises::DRAIN_ANSWERS,
+        guarantees::DRAIN_ANSWERS,
         "1 > {\"op\":\"ping\",\"id\":9}\nwait 3\nfault Drain 0\n\
          1 < {\"event\":\"closing\",\"code\":\"draining\",\"retry_ms\":9,\"try\":[\"b\"]}\nend 1",
     ),
     (
-        promises::REQUESTS,
+        guarantees::REQUESTS,
         "2 > {\"op\":\"serve\",\"service\":\"s\",\"id\":7}\n2 < {\"re\":7,\"ok\":{}}\nwait 20\n\
          1 > {\"op\":\"request\",\"service\":\"s\",\"id\":8}\n\
          1 < {\"re\":8,\"error\":{\"code\":\"no-responders\"}}",
     ),
     (
-        promises::REQUEST_TIME,
+        guarantees::REQUEST_TIME,
         "1 > {\"op\":\"request\",\"service\":\"s\",\"timeout_ms\":1000,\"id\":8}\nwait 20\n\
          1 < {\"re\":8,\"error\":{\"code\":\"timeout\"}}",
     ),
-    (promises::EVENTS, "system 2 joined 4 x-1\nsystem 2 joined 5 x-1"),
+    (guarantees::EVENTS, "system 2 joined 4 x-1\nsystem 2 joined 5 x-1"),
     (
-        promises::EVENTS,
+        guarantees::EVENTS,
         "open 3 0\n3 > {\"op\":\"hello\",\"id\":8}\n3 < {\"re\":8,\"ok\":{\"client_id\":\"u3\"}}",
     ),
-    (promises::REACHES_ALL, "publish 5 1"),
-    (promises::LOSS_SHOWS, "fault Kill 0\npublish 5 1\nexited 0\nhealed 0"),
+    (guarantees::REACHES_ALL, "publish 5 1"),
+    (guarantees::LOSS_SHOWS, "fault Kill 0\npublish 5 1\nexited 0\nhealed 0"),
     (
-        promises::LOSS_SHOWS,
+        guarantees::LOSS_SHOWS,
         "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < {\"re\":3,\"ok\":{}}\n\
          fault Partition 1\n1 > {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n\
          1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\nhealed 1",
     ),
     (
-        promises::ONE_MEMBER,
+        guarantees::ONE_MEMBER,
         "open 3 1\n3 > {\"op\":\"subscribe\",\"channel\":\"jobs\",\"group\":\"g\",\"id\":3}\n3 < {\"re\":3,\"ok\":{}}\n\
          open 4 1\n4 > {\"op\":\"subscribe\",\"channel\":\"*\",\"group\":\"g\",\"id\":4}\n4 < {\"re\":4,\"ok\":{}}\n\
          1 > {\"op\":\"publish\",\"channel\":\"jobs\",\"data\":\"5\",\"id\":5}\n\
          1 < {\"re\":5,\"ok\":{\"origin\":\"a-1\",\"seq\":1,\"subscribers\":1}}\ndeliver 3 5 1\ndeliver 4 5 1",
     ),
     (
-        promises::SUBSCRIBE_TIME,
+        guarantees::SUBSCRIBE_TIME,
         "1 > {\"op\":\"subscribe\",\"channel\":\"x\",\"id\":8}\nwait 20\n1 < {\"re\":8,\"ok\":{}}",
     ),
-    (promises::LIST_TIME, "1 > {\"op\":\"clients\",\"id\":8}\nwait 20\n1 < {\"re\":8,\"ok\":{}}"),
-    (promises::CLOSED_ONCE, "system 2 closed 4 u1\nsystem 2 closed 5 u1"),
+    (guarantees::LIST_TIME, "1 > {\"op\":\"clients\",\"id\":8}\nwait 20\n1 < {\"re\":8,\"ok\":{}}"),
+    (guarantees::CLOSED_ONCE, "system 2 closed 4 u1\nsystem 2 closed 5 u1"),
 ];
 
 /// Histories without violations.
@@ -187,8 +187,8 @@ fn every_violation_is_detected() {
         covered.insert(*promise);
     }
     // Covered by `diverging_lists_are_detected`.
-    covered.insert(promises::AGREE);
-    let uncovered: Vec<&Promise> = promises::ALL.iter().filter(|promise| !covered.contains(promise)).collect();
+    covered.insert(guarantees::AGREE);
+    let uncovered: Vec<&Promise> = guarantees::ALL.iter().filter(|promise| !covered.contains(promise)).collect();
     assert!(uncovered.is_empty(), "no history violates {uncovered:?}");
 }
 
@@ -228,7 +228,7 @@ fn diverging_lists_are_detected() {
 #[test]
 fn quotations_match_documentation() {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-    for promise in promises::ALL.iter().chain(crate::durable::ledger::ALL) {
+    for promise in guarantees::ALL.iter().chain(crate::durable::ledger::ALL) {
         let text = std::fs::read_to_string(docs.join(promise.document)).unwrap();
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(text.contains(promise.quote), "docs/{} does not contain {:?}", promise.document, promise.quote);

@@ -1,7 +1,7 @@
 //! MQTT and NATS clients that send malformed input or hoard resources.
 
 use super::{run_attack, MEMORY_SLACK};
-use hubbub_tests::brokers::{packet, text, Connect, Nats};
+use hubbub_tests::client::brokers::{packet, text, Connect, Nats};
 use hubbub_tests::{noise, Hub, Socket};
 
 const PORTS: [&str; 4] = ["--mqtt", "127.0.0.1:0", "--nats", "127.0.0.1:0"];

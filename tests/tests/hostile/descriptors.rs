@@ -2,7 +2,8 @@
 
 use crate::{run_attack, raise_descriptor_limit, MEMORY_SLACK};
 use hubbub_tests::prerequisite::Tmpfs;
-use hubbub_tests::{binaries, hub, wait, Encoding, Socket};
+use hubbub_tests::process::binaries;
+use hubbub_tests::{hub, wait, Encoding, Socket};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 

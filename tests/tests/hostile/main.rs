@@ -6,17 +6,17 @@
 #![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
 mod brokers;
-mod bytes;
+mod malformed;
 mod churn;
-mod computing;
+mod cpu;
 mod connections;
 mod descriptors;
-mod explosions;
+mod amplification;
 mod legacy;
 mod logins;
 mod memory;
 mod pauses;
-mod readers;
+mod slow_consumers;
 mod stalls;
 
 use hubbub_tests::process::raise_descriptor_limit;

@@ -1,6 +1,6 @@
 //! Hub commands over HTTP (`/v1/<command>`).
 
-use hubbub_tests::http::request_on;
+use hubbub_tests::client::http::request_on;
 use hubbub_tests::{Encoding, Hub};
 use serde_json::json;
 
@@ -61,7 +61,7 @@ fn pipelined_request_waits_for_previous_response() {
     socket.send(format!("{head}GET /v1/ping HTTP/1.1\r\nHost: localhost\r\n\r\n"));
     let request = provider.event().get("request_id").as_str().expect("an id").to_owned();
     provider.call(&format!("respond {request} done")).ok();
-    assert_eq!(hubbub_tests::http::read(&mut socket).ok(), json!({"data": "done"}));
-    assert_eq!(hubbub_tests::http::read(&mut socket).ok()["pong"], true);
+    assert_eq!(hubbub_tests::client::http::read(&mut socket).ok(), json!({"data": "done"}));
+    assert_eq!(hubbub_tests::client::http::read(&mut socket).ok()["pong"], true);
     assert_eq!(request_on(&mut socket, "GET /v1/ping", &[], "").ok()["pong"], true);
 }

@@ -1,6 +1,6 @@
 //! HTTP/1.1 framing, persistent connections, `HEAD` and content codings.
 
-use hubbub_tests::http::{self, request_on, head};
+use hubbub_tests::client::http::{self, request_on, head};
 use hubbub_tests::{Encoding, Hub, Socket};
 use std::io::Read;
 

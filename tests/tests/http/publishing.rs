@@ -1,6 +1,6 @@
 //! Publishing over HTTP, and how the messages appear to subscribers.
 
-use hubbub_tests::http::{request_on, read};
+use hubbub_tests::client::http::{request_on, read};
 use hubbub_tests::{Encoding, Hub};
 use serde_json::json;
 

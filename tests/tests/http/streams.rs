@@ -133,6 +133,6 @@ fn requests_on_one_connection_are_authenticated_separately() {
     let mut socket = hub.socket();
     let ann = "Authorization: Basic YW5uOmNvcnJlY3QtaG9yc2U=";
     let mut publish =
-        |headers: &[&str]| hubbub_tests::http::request_on(&mut socket, "PUT /ops", headers, "hi").status;
+        |headers: &[&str]| hubbub_tests::client::http::request_on(&mut socket, "PUT /ops", headers, "hi").status;
     assert_eq!([publish(&[ann]), publish(&[]), publish(&[ann]), publish(&[])], [200, 403, 200, 403]);
 }

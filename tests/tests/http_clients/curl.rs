@@ -1,7 +1,7 @@
 //! Typical curl invocations.
 
 use super::{program, url, hub_with_accounts};
-use hubbub_tests::program::Finished;
+use hubbub_tests::process::program::Finished;
 use hubbub_tests::{Hub, Program};
 use serde_json::{json, Value};
 

@@ -9,11 +9,11 @@ mod browsers;
 mod curl;
 mod node;
 mod ntfy;
-mod phones;
+mod mobile_apps;
 mod prometheus;
 mod python;
 
-use hubbub_tests::others::*;
+use hubbub_tests::process::third_party::*;
 use hubbub_tests::Hub;
 
 /// Returns the URL of `path` on `hub`.

@@ -1,7 +1,7 @@
 //! Validates the metrics, and the alerts and dashboard in `docs/monitoring`.
 
 use super::program;
-use hubbub_tests::program::Finished;
+use hubbub_tests::process::program::Finished;
 use hubbub_tests::{Hub, Program};
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,7 +1,7 @@
 //! Python: Apprise, Home Assistant's library, websockets and httpx-sse.
 
 use super::{program, python, url, hub_with_accounts};
-use hubbub_tests::program::Finished;
+use hubbub_tests::process::program::Finished;
 use hubbub_tests::{Encoding, Hub, Program};
 use serde_json::{json, Value};
 

@@ -1,6 +1,6 @@
 //! Legacy clients cannot log in, so the ACL for `everyone` applies to them.
 
-use hubbub_tests::wire::frame;
+use hubbub_tests::client::codec::frame;
 
 #[test]
 fn legacy_clients_have_anonymous_permissions() {

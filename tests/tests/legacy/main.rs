@@ -2,12 +2,10 @@
 
 #![allow(clippy::unwrap_used)] // a panic is the intended way for a test to fail
 
+mod fleet;
 mod access;
 mod blob;
-mod fleet;
-mod fleet_client;
-mod fleet_demo;
-mod opening;
+mod listeners;
 mod persistent;
 mod points;
 mod python;

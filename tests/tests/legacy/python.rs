@@ -4,9 +4,9 @@
 //! written from the protocol descriptions alone.
 
 use super::with_legacy;
-use hubbub_shared::fleet::{Report, Status};
+use hubbub_shared::legacy::fleet::{Report, Status};
 use hubbub_shared::Encoding;
-use hubbub_tests::program::Finished;
+use hubbub_tests::process::program::Finished;
 use hubbub_tests::{wait, Hub, ClosedPort, Program};
 use rustix::process::Signal;
 use serde_json::{json, Value};

@@ -1,10 +1,10 @@
 //! Failure of the PostgreSQL primary or its replica.
 
 use crate::library::library_client;
-use crate::order::assert_same_history;
+use crate::ordering::assert_same_history;
 use crate::{start_cluster, history, publish_with_retry, keyed_publish, with_postgres, wait_for_durability, subscriber, Load, LoadGuard};
-use hubbub_tests::brokers::Connect;
-use hubbub_tests::postgres::Postgres;
+use hubbub_tests::client::brokers::Connect;
+use hubbub_tests::environment::postgres::Postgres;
 use hubbub_tests::process::Process;
 use hubbub_tests::{hub, hubbub, wait, Encoding};
 use std::thread;

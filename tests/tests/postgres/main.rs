@@ -9,12 +9,12 @@
 mod library;
 
 mod failover;
-mod moving;
-mod order;
-mod publishing;
-mod resuming;
-mod sharing;
-mod trouble;
+mod migration;
+mod ordering;
+mod sql_publish;
+mod outages;
+mod shared_state;
+mod faults;
 
 use hubbub_tests::{hub, wait, Client, Cluster, Encoding, Hub};
 use serde_json::{json, Value};

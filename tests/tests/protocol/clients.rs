@@ -101,8 +101,8 @@ fn whois_matches_whoami(encoding: Encoding) {
     bob.call("subscribe ops").ok();
     bob.call("welcome hello").ok();
     let mut eve = hub.named(encoding, "eve");
-    let own = hubbub_tests::wire::fields(bob.call("whoami").rows());
-    let other = hubbub_tests::wire::fields(eve.call("whois BOB").rows());
+    let own = hubbub_tests::client::codec::fields(bob.call("whoami").rows());
+    let other = hubbub_tests::client::codec::fields(eve.call("whois BOB").rows());
     for key in ["client_id", "name", "ip", "port", "server", "encoding", "channels", "welcome"] {
         assert_eq!(own[key], other[key], "{key}");
     }

@@ -1,6 +1,6 @@
 //! Every command and alias in every encoding, and the error codes that a single server can return.
 
-use hubbub_shared::command::{Encodings, COMMANDS};
+use hubbub_shared::protocol::command::{Encodings, COMMANDS};
 use hubbub_tests::transcript::play;
 use hubbub_tests::{in_every_encoding, Encoding, Hub};
 use serde_json::json;
@@ -310,7 +310,7 @@ fn stats_reflect_client_activity(encoding: Encoding) {
     let hub = Hub::start();
     let mut client = hub.client(encoding);
     client.call("subscribe ops a.*").ok();
-    let before = hubbub_tests::wire::fields(client.call("stats").rows());
+    let before = hubbub_tests::client::codec::fields(client.call("stats").rows());
 
     for _ in 0..5 {
         client.call("publish ops hi").ok();
@@ -318,7 +318,7 @@ fn stats_reflect_client_activity(encoding: Encoding) {
     client.call("whois nobody").code();
 
     let reply = client.call("stats");
-    let stats = hubbub_tests::wire::fields(reply.rows());
+    let stats = hubbub_tests::client::codec::fields(reply.rows());
     let number = |key: &str| stats[key].parse::<f64>().unwrap_or_else(|_| panic!("{key} of {stats:?}"));
     for key in ["messages_in", "messages_out"] {
         assert_eq!(number(key) - before[key].parse::<f64>().unwrap(), 5.0, "{key}");

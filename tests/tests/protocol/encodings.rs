@@ -1,7 +1,7 @@
 //! The three encodings on one port: detection, the greeting, line endings, fragmentation, size
 //! limits and invalid input.
 
-use hubbub_tests::wire::frame;
+use hubbub_tests::client::codec::frame;
 use hubbub_tests::{in_every_encoding, Client, Encoding, Hub, Socket};
 use serde_json::{json, Value};
 use std::time::Duration;
@@ -24,7 +24,7 @@ fn encoding_is_detected_from_first_byte(encoding: Encoding) {
 fn encode_commands(encoding: Encoding, commands: &[&str]) -> Vec<u8> {
     let mut out = Vec::new();
     for (id, line) in commands.iter().enumerate() {
-        let mut object = hubbub_tests::wire::to_object(line);
+        let mut object = hubbub_tests::client::codec::to_object(line);
         object["id"] = json!(id);
         match encoding {
             Encoding::Text => out.extend(format!("{line}\r\n").bytes()),

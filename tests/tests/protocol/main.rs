@@ -2,21 +2,13 @@
 
 #![allow(clippy::unwrap_used)] // a panic is a test failure
 
+mod server;
+mod services;
+mod messaging;
 mod access;
-mod acknowledging;
-mod channels;
 mod clients;
 mod commands;
-mod computing;
 mod encodings;
 mod events;
-mod groups;
 mod json;
-mod logs;
-mod messages;
 mod names;
-mod once;
-mod operator;
-mod options;
-mod schedules;
-mod services;

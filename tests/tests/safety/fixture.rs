@@ -1,6 +1,6 @@
 //! Helpers for tests that need accounts.
 
-use hubbub_tests::http::Response;
+use hubbub_tests::client::http::Response;
 use hubbub_tests::{wait, Client, Encoding, Hub};
 
 pub const PASSWORD: &str = "correct-horse";

@@ -3,19 +3,10 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod anonymous;
-mod bounds;
+mod storage;
+mod limits;
+mod access;
 mod commands;
-mod database;
-mod extremes;
 mod fixture;
-mod lists;
-mod metadata;
-mod principals;
-mod quotas;
-mod replay;
-mod retention;
-mod rights;
 mod text;
-mod throttling;
 mod web;

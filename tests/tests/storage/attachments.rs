@@ -1,7 +1,8 @@
 //! Attachments are stored in the database, so every server serves them and backups include them.
 
-use hubbub_tests::http::{self, head};
-use hubbub_tests::{binaries, hub, on_every_store, wait, Cluster, Storage, Hub, Program, Socket};
+use hubbub_tests::client::http::{self, head};
+use hubbub_tests::process::binaries;
+use hubbub_tests::{hub, on_every_store, wait, Cluster, Storage, Hub, Program, Socket};
 use std::fs::{self, File};
 use std::process::Command;
 use std::time::{Duration, SystemTime};

@@ -1,6 +1,6 @@
 //! The contract of the store, checked against both databases without a server.
 
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use hubbub_store::repository::queue::{self, Claim, Job, NewJob, QueueId, Usage};
 use hubbub_store::repository::{channels, history};
 use hubbub_store::{WriteIntent, Database, Durability, Error, Record, Transaction, Value};

@@ -3,19 +3,12 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod queues;
+mod history;
 mod access;
 mod attachments;
 mod conformance;
-mod copies;
-mod cursors;
-mod disk;
-mod exports;
-mod groups;
-mod history;
-mod kept;
+mod backup;
+mod full_disk;
 mod mqtt;
-mod restart;
-mod retention;
-mod schedules;
-mod shared;
-mod timers;
+mod shared_database;

@@ -1,9 +1,9 @@
 //! MQTT sessions and retained messages in the database: sharing between servers, limits, failures
 //! and administration.
 
-use hubbub_tests::brokers::{packet, text, Connect, Mqtt};
-use hubbub_tests::disk::Backend;
-use hubbub_tests::postgres::Postgres;
+use hubbub_tests::client::brokers::{packet, text, Connect, Mqtt};
+use hubbub_tests::environment::storage::Backend;
+use hubbub_tests::environment::postgres::Postgres;
 use hubbub_tests::prerequisite::Tmpfs;
 use hubbub_tests::{hub, hubbub, on_every_store, wait, Cluster, Storage, Hub};
 

@@ -1,6 +1,6 @@
 //! The `terminal.toml` configuration file, and state that persists between sessions.
 
-use crate::people::{home_with_config, ops_terminal, wait_for_subscribers, wait_for_sidebar_entry, wait_for_conversation, wait_for_status, BuilderExt};
+use crate::support::{home_with_config, ops_terminal, wait_for_subscribers, wait_for_sidebar_entry, wait_for_conversation, wait_for_status, BuilderExt};
 use hubbub_tests::{Encoding, Hub, Terminal};
 
 /// Starts a terminal for `bob` with `home` as its home directory and no `--join`.

@@ -3,7 +3,7 @@
 //! Each attack is sent as text, as JSON, as a topic, as a direct message and as a welcome text.
 
 use crate::attacks::{attacks, truncate, find_leaks, is_hidden};
-use crate::people::{home_with_config, ops_terminal, BuilderExt};
+use crate::support::{home_with_config, ops_terminal, BuilderExt};
 use hubbub_tests::{wait, Client, Encoding, Hub, Terminal};
 use serde_json::{json, Value};
 use std::ops::Range;

@@ -1,6 +1,6 @@
 //! Key bindings, mouse input and pasting.
 
-use crate::people::{home_with_config, ops_terminal, wait_for_sidebar_entry, start_user, text_client, wait_for_conversation, wait_for_status, BuilderExt};
+use crate::support::{home_with_config, ops_terminal, wait_for_sidebar_entry, start_user, text_client, wait_for_conversation, wait_for_status, BuilderExt};
 use hubbub_tests::terminal::Button;
 use hubbub_tests::{wait, Client, Encoding, Hub, Terminal};
 use rustix::process::Signal;
@@ -339,7 +339,7 @@ fn ctrl_z_suspends_and_fg_resumes() {
     let hub = Hub::with(["--name", "alpha"]);
     let script = "set -m; \"$0\" --server \"$1\" --name bob --join ops; echo in the shell again; \
                   read -r line; echo \"read $line\"; fg >/dev/null; echo \"ended with $?\"";
-    let hubbub = hubbub_tests::binaries::hubbub();
+    let hubbub = hubbub_tests::process::binaries::hubbub();
     let args = ["-c".into(), script.into(), hubbub.into_os_string(), hub.addr().to_string().into()];
     let shell = Terminal::builder().program("bash").args::<std::ffi::OsString>(args).start();
     wait_for_conversation(&shell, "ops");

@@ -1,6 +1,6 @@
 //! Screen snapshots at several sizes, overlays, colors, and the screenshot in the documentation.
 
-use crate::people::{ops_terminal, row_text, wait_for_subscribers, wait_for_sidebar_entry, text_client, wait_for_conversation, wait_for_status, wait_for_header, BuilderExt};
+use crate::support::{ops_terminal, row_text, wait_for_subscribers, wait_for_sidebar_entry, text_client, wait_for_conversation, wait_for_status, wait_for_header, BuilderExt};
 use hubbub_tests::{assert_screen, Client, Encoding, Hub, Terminal};
 use serde_json::{json, Value};
 use std::path::Path;

@@ -3,13 +3,13 @@
 #![allow(clippy::unwrap_used)]
 
 mod attacks;
-mod cluster;
+mod failover;
 mod config;
-mod ending;
+mod lifecycle;
 mod harness;
 mod hostile;
 mod keys;
 mod layout;
-mod notifying;
-mod people;
-mod talking;
+mod notifications;
+mod support;
+mod chat;

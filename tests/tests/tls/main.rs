@@ -5,9 +5,9 @@
 mod authority;
 mod certificates;
 mod cluster;
-mod command;
-mod crowd;
-mod speaking;
+mod cli;
+mod stress;
+mod protocols;
 
 use hubbub_tests::{hub, Hub};
 use rustls::crypto::aws_lc_rs::default_provider;

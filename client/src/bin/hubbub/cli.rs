@@ -3,10 +3,10 @@
 use crate::connect::Globals;
 use crate::exit::{self, Exit, Failure};
 use crate::legacy::LegacyCommand;
-use crate::{
-    accounts, bench, docs, drain, facts, legacy, lists, login, logins, message, mqtt, ping, publish, rights,
-    schedules, serve, subscribe, terminal, transfer, words,
-};
+use crate::commands::admin::{accounts, drain, mqtt, access};
+use crate::commands::{bench, docs, properties, lists, login, ping};
+use crate::{legacy, credentials, terminal, text_args};
+use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -56,23 +56,23 @@ pub enum Command {
     #[command(alias = "subscribe")]
     Sub(subscribe::SubArgs),
     /// Send a direct message to a client
-    Msg(message::MsgArgs),
+    Msg(direct::MsgArgs),
     /// Print the recent messages of a channel
     History(lists::HistoryArgs),
     /// List or cancel scheduled messages
     Schedules(schedules::SchedulesArgs),
     /// Show or set the topic of a channel
-    Topic(facts::TopicArgs),
+    Topic(properties::TopicArgs),
     /// Create a channel that persists without subscribers
-    Create(facts::CreateArgs),
+    Create(properties::CreateArgs),
     /// Delete a channel with its topic and history
-    Delete(facts::DeleteArgs),
+    Delete(properties::DeleteArgs),
     /// List clients
     Clients(lists::ClientsArgs),
     /// List the subscribers of a channel
     Who(lists::WhoArgs),
     /// Show details of a client
-    Whois(facts::WhoisArgs),
+    Whois(properties::WhoisArgs),
     /// List channels
     Channels(lists::ChannelsArgs),
     /// List services
@@ -91,20 +91,20 @@ pub enum Command {
     #[command(subcommand, hide = true)]
     Set(Property),
     /// Show server statistics
-    Stats(facts::StatsArgs),
+    Stats(properties::StatsArgs),
     /// Send a request to a service and print the response
     #[command(alias = "call")]
-    Request(message::RequestArgs),
+    Request(direct::RequestArgs),
     /// Provide a service that runs a shell command
     Serve(serve::ServeArgs),
     /// Reverse text using the built-in service
-    Reverse(facts::ReverseArgs),
+    Reverse(properties::ReverseArgs),
     /// Log in to a hub and save the credentials
     Login(login::LoginArgs),
     /// Log out of a hub
     Logout(login::LogoutArgs),
     /// Show or check permissions
-    Access(rights::AccessArgs),
+    Access(access::AccessArgs),
     /// Grant access to a channel, service or user
     Allow(accounts::AllowArgs),
     /// Deny access to a channel, service or user
@@ -144,7 +144,7 @@ Examples:
     /// Measure throughput and latency
     Bench(bench::BenchArgs),
     /// Show or set a welcome message
-    Welcome(facts::WelcomeArgs),
+    Welcome(properties::WelcomeArgs),
     /// Import messages exported with history --export
     Import(transfer::ImportArgs),
     /// Manage retained MQTT messages and persistent sessions
@@ -195,8 +195,8 @@ pub enum List {
 /// The protocol's `get …` and `set …` aliases.
 #[derive(Debug, Subcommand)]
 pub enum Property {
-    Name(facts::NameArgs),
-    Welcome(facts::WelcomeArgs),
+    Name(properties::NameArgs),
+    Welcome(properties::WelcomeArgs),
 }
 
 /// The headings in `--help`, as (first command, heading). Each group extends to the start of the
@@ -275,8 +275,8 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
     match command {
         Command::Pub(args) => publish::run(globals, *args).await,
         Command::Sub(args) => subscribe::run(globals, args).await,
-        Command::Msg(args) => message::msg(globals, args).await,
-        Command::Request(args) => message::request(globals, args).await,
+        Command::Msg(args) => direct::msg(globals, args).await,
+        Command::Request(args) => direct::request(globals, args).await,
         Command::Serve(args) => serve::run(globals, args).await,
         Command::Clients(args) | Command::List(List::Clients(args)) => lists::clients(globals, args).await,
         Command::Servers(args) | Command::List(List::Servers(args)) => lists::servers(globals, args).await,
@@ -288,21 +288,21 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
         Command::Schedules(args) | Command::List(List::Schedules(args)) => {
             schedules::schedules(globals, args).await
         }
-        Command::Whois(args) => facts::whois(globals, args).await,
-        Command::Stats(args) => facts::stats(globals, args).await,
-        Command::Create(args) => facts::create(globals, args).await,
-        Command::Delete(args) => facts::delete(globals, args).await,
-        Command::Topic(args) => facts::topic(globals, args).await,
-        Command::Reverse(args) => facts::reverse(globals, args).await,
+        Command::Whois(args) => properties::whois(globals, args).await,
+        Command::Stats(args) => properties::stats(globals, args).await,
+        Command::Create(args) => properties::create(globals, args).await,
+        Command::Delete(args) => properties::delete(globals, args).await,
+        Command::Topic(args) => properties::topic(globals, args).await,
+        Command::Reverse(args) => properties::reverse(globals, args).await,
         Command::Welcome(args)
         | Command::Get(Property::Welcome(args))
-        | Command::Set(Property::Welcome(args)) => facts::welcome(globals, args).await,
+        | Command::Set(Property::Welcome(args)) => properties::welcome(globals, args).await,
         Command::Get(Property::Name(args)) | Command::Set(Property::Name(args)) => {
-            facts::name(globals, args).await
+            properties::name(globals, args).await
         }
         Command::Login(args) => login::login(globals, args).await,
         Command::Logout(args) => login::logout(globals, args).await,
-        Command::Access(args) => rights::access(globals, args).await,
+        Command::Access(args) => access::access(globals, args).await,
         Command::Allow(args) => accounts::allow(globals, args).await,
         Command::Deny(args) => accounts::deny(globals, args).await,
         Command::Account(command) => accounts::account(globals, command).await,
@@ -327,7 +327,7 @@ async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
 /// For `--help` and `--version`, prints the output and returns a silent [`Failure`] with exit code 0.
 /// Usage errors are condensed to one line.
 pub fn parse() -> Result<Cli, Failure> {
-    parse_from(words::reorder(Cli::command(), std::env::args_os())).map_err(|error| match error.kind() {
+    parse_from(text_args::reorder(Cli::command(), std::env::args_os())).map_err(|error| match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
             // Ignore write errors, such as the broken pipe of `--help | head`.
             let _ = error.print();
@@ -347,7 +347,7 @@ fn parse_from(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Re
     let matches = disable_help_on_error(Cli::command()).try_get_matches_from(args)?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     if matches.value_source("server") == Some(ValueSource::DefaultValue) {
-        cli.globals.server = logins::default_server().unwrap_or(cli.globals.server);
+        cli.globals.server = credentials::default_server().unwrap_or(cli.globals.server);
     }
     Ok(cli)
 }

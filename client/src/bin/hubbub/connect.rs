@@ -1,15 +1,15 @@
 //! Global options, and connecting and authenticating with them.
 
 use crate::exit::Failure;
-use crate::known;
-use crate::logins;
+use crate::known_servers;
+use crate::credentials;
 use crate::output::{OutputFormat, Output};
-use crate::running::{self, LiveServer};
+use crate::local_servers::{self, LiveServer};
 use crate::units::parse_timeout;
 use clap::Args;
 use hubbub_client::{Client, Error, Fingerprint, Options};
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::run::TOKEN_FILE;
+use hubbub_shared::run_file::TOKEN_FILE;
 use hubbub_shared::DEFAULT_CLIENT_ADDR;
 use serde::de::DeserializeOwned;
 use serde::Serialize;
@@ -105,7 +105,7 @@ impl Globals {
         loop {
             match options.clone().connect().await {
                 Ok(client) => return Ok(client),
-                Err(error) if known::prompt_for_trust(&error, &self.server)? => {}
+                Err(error) if known_servers::prompt_for_trust(&error, &self.server)? => {}
                 Err(error) => return Err(self.connect_failure(error)),
             }
         }
@@ -122,7 +122,7 @@ impl Globals {
             // Long-running commands may be redirected to another server. One-shot commands such as
             // `drain` and `stats` must reach the specified one.
             .follow_redirects(on_disconnect == OnDisconnect::Reconnect)
-            .fingerprint_verifier(move |addr, fingerprint| known::is_trusted(addr, fingerprint, pinned));
+            .fingerprint_verifier(move |addr, fingerprint| known_servers::is_trusted(addr, fingerprint, pinned));
 
         if let Some(name) = &self.name {
             options = options.name(name);
@@ -153,7 +153,7 @@ impl Globals {
 
     /// Returns the data directory of the server at the other end of a connection, if this user runs it.
     fn local_data_dir(&self, addrs: (SocketAddr, SocketAddr)) -> Option<PathBuf> {
-        running::data_dir_of_peer(&self.runtime_dir(), default_data_dir(|key| std::env::var_os(key)), addrs)
+        local_servers::data_dir_of_peer(&self.runtime_dir(), default_data_dir(|key| std::env::var_os(key)), addrs)
     }
 
     /// Returns the `--token` value, or else the token saved for this server.
@@ -161,14 +161,14 @@ impl Globals {
         if self.token.is_some() {
             return Ok(self.token.clone());
         }
-        Ok(logins::find(&with_default_ports(&self.server))?.map(|login| login.token))
+        Ok(credentials::find(&with_default_ports(&self.server))?.map(|login| login.token))
     }
 
     /// Appends a hint to a permission error. Returns other failures unchanged.
     pub fn add_permission_hint(&self, mut failure: Failure) -> Failure {
         let Some(message) = failure.message.strip_prefix("not-allowed: ") else { return failure };
 
-        let default = logins::default_server();
+        let default = credentials::default_server();
         let server = if self.server == default.as_deref().unwrap_or(DEFAULT_CLIENT_ADDR) {
             String::new()
         } else {
@@ -201,7 +201,7 @@ impl Globals {
             matches!(&error, Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused);
         let mut failure = Failure::from(error);
         if refused {
-            let files = running::run_files(&self.runtime_dir());
+            let files = local_servers::run_files(&self.runtime_dir());
             let ready = files.iter().filter(|run| LiveServer::from_run_file(run).is_some()).map(|run| &run.ready);
             let servers: Vec<_> =
                 ready.map(|info| format!("{} at {}", escape_text(&info.name), info.client_addr)).collect();
@@ -221,7 +221,7 @@ impl Globals {
 
     /// Returns the runtime directory in which local servers register.
     pub fn runtime_dir(&self) -> PathBuf {
-        self.run_dir.clone().unwrap_or_else(running::runtime_dir)
+        self.run_dir.clone().unwrap_or_else(local_servers::runtime_dir)
     }
 
     /// Returns the output format selected by `--json` and `--raw`.

@@ -1,9 +1,10 @@
 //! Exit codes, and the mapping from errors to them.
 
-use hubbub_client::{persistent, Error};
+use hubbub_client::legacy::persistent;
+use hubbub_client::Error;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::persistent::status_code;
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::legacy::persistent::status_code;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::io;
 
 /// The process exit code. Scripts rely on these values, which are ordered by severity.

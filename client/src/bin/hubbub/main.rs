@@ -1,43 +1,24 @@
 //! The `hubbub` command-line client.
 
-mod accounts;
-mod bench;
-mod board;
+mod commands;
+mod progress;
 mod cli;
 mod connect;
-mod docs;
-mod drain;
-mod exec;
 mod exit;
-mod facts;
-mod files;
-mod known;
+mod private_file;
+mod known_servers;
 mod legacy;
-mod lines;
-mod link;
-mod lists;
-mod login;
-mod logins;
-mod message;
-mod mqtt;
+mod input;
+mod credentials;
 mod output;
-mod ping;
-mod publish;
-mod resume;
-mod rights;
-mod running;
-mod schedules;
-mod secret;
-mod serve;
-mod show;
+mod local_servers;
+mod prompt;
+mod render;
 mod style;
-mod subscribe;
 mod table;
-mod template;
 mod terminal;
-mod transfer;
 mod units;
-mod words;
+mod text_args;
 
 use std::process::ExitCode;
 

@@ -1,6 +1,6 @@
 //! Parsing and formatting of numbers, sizes and durations.
 
-use hubbub_shared::{clock, duration};
+use hubbub_shared::{datetime, duration};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// Like [`parse_duration`], but also accepts words, such as `two hours`.
 pub fn parse_delay(text: &str) -> Result<Duration, String> {
-    parse_duration(text).or_else(|error| clock::parse_delay(text).filter(|delay| *delay <= MAX_DURATION).ok_or(error))
+    parse_duration(text).or_else(|error| datetime::parse_delay(text).filter(|delay| *delay <= MAX_DURATION).ok_or(error))
 }
 
 /// Parses a positive integer. `T` must be a `NonZero` type.

@@ -1,7 +1,7 @@
 //! Example-based and idempotence tests of name normalization.
 
 use super::*;
-use hubbub_shared::limits::Limits;
+use hubbub_shared::protocol::limits::Limits;
 use proptest::prelude::*;
 
 #[rustfmt::skip] // avoid one entry per line

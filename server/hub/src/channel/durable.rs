@@ -1,14 +1,14 @@
 //! Delivery of committed messages.
 //!
-//! Ungrouped subscribers receive them in the order defined by the [`crate::tail::Tail`]. Groups
+//! Ungrouped subscribers receive them in the order defined by the [`crate::channel::tail::Tail`]. Groups
 //! receive them immediately from the server that accepted them.
 
 use super::{Channel, ChannelRemoved, PUBLISH_COST};
-use crate::batch::TurnContext;
-use crate::fan_out::FanOut;
-use crate::matcher::{Matcher, PatternNode};
+use crate::turn::TurnContext;
+use crate::routing::fan_out::FanOut;
+use crate::routing::matcher::{Matcher, PatternNode};
 use crate::message::{Publisher, MessageBatch};
-use crate::remote;
+use crate::routing::remote;
 use smallvec::SmallVec;
 use std::sync::Arc;
 

@@ -2,12 +2,12 @@
 //! yet to commit.
 
 use super::group::{Activity, ConsumerGroup, GroupId, GroupKey};
-use crate::batch::TurnContext;
+use crate::turn::TurnContext;
 use crate::client::{Client, ConsumerConfig};
 use crate::time::seconds;
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::quote;
-use hubbub_shared::refusal::ProtocolError;
+use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;

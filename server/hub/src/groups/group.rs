@@ -1,7 +1,7 @@
 //! A consumer group and its local members.
 
 use crate::client::{Client, ConsumerConfig};
-use crate::principal::Principal;
+use crate::client::principal::Principal;
 use event_listener::Event;
 use hubbub_shared::names::Pattern;
 use indexmap::IndexMap;

@@ -10,13 +10,13 @@ pub(crate) mod group;
 pub use deliveries::{unknown_delivery, Capacity, Completion, Deliveries, Disposition, LeasedJob, OnCommit};
 pub use group::{ConsumerGroup, GroupDefinition, GroupId, GroupKey};
 
-use crate::batch::TurnContext;
-use crate::channel_manager::ChannelManager;
+use crate::turn::TurnContext;
+use crate::channel::manager::ChannelManager;
 use event_listener::EventListener;
 use group::Activity;
 use hubbub_shared::encoding::Outgoing;
 use hubbub_shared::names::{validate_client_name, Pattern};
-use hubbub_shared::refusal::ProtocolError;
+use hubbub_shared::protocol::error::ProtocolError;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -8,7 +8,7 @@
 //! channels that may still need its records, so that [`super::History`] can spill them first.
 
 use super::record::{self, RecordParts, RawRecord};
-use crate::buffers::SharedSlice;
+use crate::outbox::buffers::SharedSlice;
 use crate::channel::Channel;
 use std::collections::VecDeque;
 use std::sync::Arc;

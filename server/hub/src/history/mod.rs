@@ -9,24 +9,25 @@
 //!
 //! Lock order: channel state, then the log, then the channel queues.
 
+pub(crate) mod clock_monitor;
 mod log;
-mod past;
+mod record_buffer;
 mod record;
-mod remembered;
-mod turns;
+mod index;
+mod eviction_queue;
 
 pub use log::Log;
-pub use past::RecordBuffer;
+pub use record_buffer::RecordBuffer;
 pub use record::Record;
-pub use remembered::HistoryIndex;
-pub use turns::EvictionQueue;
+pub use index::HistoryIndex;
+pub use eviction_queue::EvictionQueue;
 
 use crate::channel::{Channel, Retention};
-use crate::clock::ClockMonitor;
-use crate::memory;
+use crate::history::clock_monitor::ClockMonitor;
+use crate::quota::memory;
 use crate::time::Now;
-use hubbub_shared::limits::{Limits, MAX_DEAD_LETTER_BYTES, CONSUMER_GROUP_TTL};
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::protocol::limits::{Limits, MAX_DEAD_LETTER_BYTES, CONSUMER_GROUP_TTL};
+use hubbub_shared::message::id::MessageId;
 use hubbub_shared::names::{is_dead_letter_channel, is_inbox, Pattern};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -3,14 +3,14 @@
 //! The log and [`RecordBuffer`](super::RecordBuffer) share this format, so moving a record between
 //! them is a single copy.
 
-use crate::buffers::SharedSlice;
+use crate::outbox::buffers::SharedSlice;
 use crate::message::Item;
 use hubbub_shared::encoding::Payload;
 
 /// A decoded history record. Its channel and sequence number are implied by its location.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record<'a> {
-    /// The HLC value of the message's ID (see [`hubbub_shared::message_id`]).
+    /// The HLC value of the message's ID (see [`hubbub_shared::message::id`]).
     pub hlc: u64,
     /// When the message was accepted, in milliseconds since the Unix epoch.
     pub at_ms: i64,

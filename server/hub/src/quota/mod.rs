@@ -3,6 +3,8 @@
 //!
 //! The server decides which tenant a connection belongs to; this module only counts. Its locks are innermost.
 
+pub(crate) mod log_limit;
+pub mod memory;
 mod provisional;
 mod rate;
 mod tenant;
@@ -13,8 +15,8 @@ pub use rate::{TenantLimits, RateLimiter};
 pub use tenant::{network, Tenant, Tier};
 pub use window::WindowQuota;
 
-use hubbub_shared::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_STREAM_FILTERS};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_STREAM_FILTERS};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use parking_lot::Mutex;
 use std::collections::hash_map::{Entry, HashMap, RandomState};
 use std::hash::{BuildHasher, Hash};

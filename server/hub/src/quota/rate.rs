@@ -1,6 +1,6 @@
 //! Per-tenant rate limits on messages and bytes, using the generic cell rate algorithm (GCRA).
 
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 

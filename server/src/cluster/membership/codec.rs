@@ -7,7 +7,7 @@
 use crate::cluster::Member;
 use bytes::{Buf, BufMut};
 use foca::{Header, Message, State};
-use hubbub_shared::limits::MAX_NAME_BYTES;
+use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
 use hubbub_shared::names::ClientName;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -12,14 +12,15 @@
 //! - Seeds and former members are contacted periodically, which heals partitions.
 //! - A server that leaves gracefully marks its `Down` update, which distinguishes it from a failure.
 
-mod around;
+pub mod member;
+mod swim;
 mod codec;
 mod loads;
 mod roster;
 mod timers;
 mod types;
 
-use super::sealed::{started_ms, KeyRing, PacketHeader, PacketError, ReplayFilter, PACKET_HEADER_LEN, SEAL_OVERHEAD};
+use super::crypto::{started_ms, KeyRing, PacketHeader, PacketError, ReplayFilter, PACKET_HEADER_LEN, SEAL_OVERHEAD};
 use super::{Load, Member};
 use bytes::{Buf, BufMut};
 use codec::{Codec, Identity};

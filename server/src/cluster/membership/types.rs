@@ -1,6 +1,6 @@
 //! The settings, events and effects of the membership state machine.
 
-use crate::cluster::sealed::KeyRing;
+use crate::cluster::crypto::KeyRing;
 use crate::cluster::{Load, Member};
 use std::net::SocketAddr;
 

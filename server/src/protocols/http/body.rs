@@ -1,13 +1,14 @@
 //! Reads request bodies, whole or incrementally, within the client's memory quota.
 
-use super::problem::HttpError;
+use super::error::HttpError;
 use super::transport::Activity;
-use crate::net::connection::lease_input;
+use crate::net::connection_handler::lease_input;
 use crate::rt;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use hubbub_hub::quota::Lease;
-use hubbub_hub::{memory, Client};
+use hubbub_hub::quota::memory;
+use hubbub_hub::Client;
 use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use std::sync::Arc;

@@ -5,7 +5,7 @@ use super::request::MAX_HEAD;
 use super::response::{Response, REPLIES};
 use super::session::{Session, HttpContext, Successor};
 use super::transport::{Activity, SharedSocket, Transport};
-use crate::net::connection::{Input, Protocol, TakeoverOutcome, CLOSED_BY_CLIENT};
+use crate::net::connection_handler::{Input, Protocol, TakeoverOutcome, CLOSED_BY_CLIENT};
 use crate::net::writer::{Recipient, Writer};
 use crate::{rt, supervisor};
 use futures::future::{BoxFuture, FutureExt};
@@ -105,7 +105,7 @@ impl Protocol for HttpConnection {
 }
 
 struct Service {
-    /// Locked from the start of a request until its [`Completion`](super::completion::Completion)
+    /// Locked from the start of a request until its [`Completion`](super::session::completion::Completion)
     /// finishes.
     session: Arc<futures::lock::Mutex<Session>>,
     activity: Arc<Mutex<Activity>>,

@@ -5,10 +5,10 @@
 //! therefore reject HTTP requests.
 
 use super::{HttpConnection, HttpContext};
-use crate::net::connection::{Detection, Input, Protocol};
+use crate::net::connection_handler::{Detection, Input, Protocol};
 use crate::operations::Server;
 use hubbub_hub::{TurnContext, Client, CloseReason};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::sync::Arc;
 
 /// The protocol of a client that sent an HTTP request to a legacy protocol port. It responds with

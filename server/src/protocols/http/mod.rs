@@ -5,20 +5,10 @@
 //! Handlers read command replies and streamed response bodies from that pipe.
 
 mod body;
-mod commands;
-mod completion;
-mod connect;
 mod connection;
-mod credentials;
 mod detect;
-mod files;
-mod metrics;
-mod ntfy;
-mod openapi;
-mod origin;
-mod problem;
-mod proxy;
-mod request;
+pub(super) mod error;
+pub(super) mod request;
 mod response;
 mod routes;
 mod session;

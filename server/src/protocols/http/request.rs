@@ -1,6 +1,6 @@
 //! Accessors for a request head: its path, headers and query parameters.
 
-use super::problem::HttpError;
+use super::error::HttpError;
 use base64::prelude::{Engine, BASE64_STANDARD};
 use hubbub_shared::encoding::json::StringTracker;
 use hubbub_shared::encoding::lossy;

@@ -1,15 +1,15 @@
 //! Response builders, and the conversion of command replies to HTTP responses.
 
-use super::ntfy::message;
-use super::problem::HttpError;
+use crate::protocols::ntfy::message;
+use super::error::HttpError;
 use bytes::{Buf, BufMut, Bytes};
 use futures::{Stream, TryStreamExt};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Full, StreamBody};
 use hubbub_hub::{Format, Now};
 use hubbub_shared::encoding::{json, Outgoing};
-use hubbub_shared::message_id::MessageId;
-use hubbub_shared::reply::{PublishedReply, Reply};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::reply::{PublishedReply, Reply};
 use hyper::body::Frame;
 use hyper::header::{self, HeaderValue, IntoHeaderName};
 use hyper::StatusCode;

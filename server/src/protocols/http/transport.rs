@@ -1,6 +1,6 @@
 //! Adapts a client's socket to hyper's I/O traits.
 
-use crate::net::connection::{take_read_buffer, classify_read_error, return_read_buffer};
+use crate::net::connection_handler::{take_read_buffer, classify_read_error, return_read_buffer};
 use crate::net::writer::Recipient;
 use bytes::{Buf, Bytes};
 use hubbub_hub::{Client, Hub, Pipe, Stream};

@@ -4,14 +4,14 @@
 //! use. The response uses the same framing.
 
 use super::HALF_CLOSE_TIMEOUT;
-use crate::net::connection::{Input, Protocol};
+use crate::net::connection_handler::{Input, Protocol};
 use crate::operations::{NewRequest, Server};
 use hubbub_hub::{TurnContext, Client, CloseReason, Format};
 use hubbub_shared::encoding::json::{self, StringTracker};
 use hubbub_shared::encoding::scan::{ScanError, Scanner};
 use hubbub_shared::encoding::{Outgoing, Payload};
-use hubbub_shared::limits::DEFAULT_REQUEST_TIMEOUT;
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

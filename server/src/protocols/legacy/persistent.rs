@@ -1,21 +1,19 @@
 //! The legacy persistent protocol: many small framed requests over one connection to the client
 //! port.
 //!
-//! The protocol is detected from the first frame, and `hubbub_shared::persistent` implements its
+//! The protocol is detected from the first frame, and `hubbub_shared::legacy::persistent` implements its
 //! codec. The original clients match responses to requests by order, so requests are executed one
 //! at a time. While one is pending, further frames remain in the read buffer and the socket.
 
 use super::HALF_CLOSE_TIMEOUT;
 use crate::logging::audit;
-use crate::net::connection::{Detection, Input, Protocol, LARGE_FRAME_THRESHOLD};
+use crate::net::connection_handler::{Detection, Input, Protocol, LARGE_FRAME_THRESHOLD};
 use crate::operations::{NewRequest, Server, DEFAULT_DRAIN_TIMEOUT};
 use hubbub_hub::{TurnContext, Client, CloseReason, Format, Now};
 use hubbub_shared::encoding::{Decoder, Outgoing, Payload, Decoded};
-use hubbub_shared::limits::DEFAULT_REQUEST_TIMEOUT;
-use hubbub_shared::persistent::{
-    classes, status_code, push_response, push_error, Dialect, Message, CLOSE, OPEN, PING, SHUTDOWN,
-};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
+use hubbub_shared::legacy::persistent::{classes, status_code, push_response, push_error, Dialect, Message, CLOSE, OPEN, PING, SHUTDOWN};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use hubbub_shared::Encoding;
 use serde::Deserialize;
 use std::sync::Arc;

@@ -1,12 +1,12 @@
 //! The legacy points protocol. The server sends two random points embedded in fixed text and closes
 //! the connection without reading.
 
-use crate::net::connection::{Input, Protocol};
+use crate::net::connection_handler::{Input, Protocol};
 use crate::operations::{NewRequest, Server};
 use hubbub_hub::{TurnContext, Client, CloseReason, Format};
 use hubbub_shared::encoding::{Outgoing, Payload};
-use hubbub_shared::limits::DEFAULT_REQUEST_TIMEOUT;
-use hubbub_shared::points::{encode_response, RANDOM_LEN};
+use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
+use hubbub_shared::legacy::points::{encode_response, RANDOM_LEN};
 use serde::Deserialize;
 use std::sync::Arc;
 

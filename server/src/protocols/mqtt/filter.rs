@@ -1,9 +1,9 @@
 //! MQTT topic filters, their subscription options, and their translation to hub patterns.
 
-use super::message::{Delivery, MessageAttributes};
+use super::codec::message::{Delivery, MessageAttributes};
 use crate::translate::{self, TOPICS};
 use hubbub_shared::names::{quote, Pattern};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::sync::Arc;
 
 /// The No Local option: the client does not receive its own messages.

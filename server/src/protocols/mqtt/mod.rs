@@ -7,30 +7,20 @@
 //! delivers its messages. [`sessions`] stores the sessions that outlive their connection. QoS 0
 //! messages are encoded once for all subscribers.
 
-mod buffer;
-mod connect;
+pub(crate) mod codec;
 mod connection;
 mod filter;
-mod hold;
-mod index;
-mod message;
-mod packet;
-mod packet_ids;
 mod queue;
 mod quota;
-mod read;
-mod record;
 mod retained;
-mod scan;
 mod session;
 mod sessions;
-mod write;
 
 pub use sessions::Mqtt;
 
-use crate::net::connection::Detection;
+use crate::net::connection_handler::Detection;
 use crate::net::listener::{ProtocolDetector, ProtocolFactory};
-use connect::Handshake;
+use connection::handshake::Handshake;
 use hubbub_hub::Format;
 use std::sync::Arc;
 
@@ -47,7 +37,7 @@ pub fn factory(mqtt: &Arc<Mqtt>, is_websocket: bool) -> ProtocolFactory {
 pub fn detector(mqtt: &Arc<Mqtt>) -> ProtocolDetector {
     let mqtt = mqtt.clone();
     Box::new(move |client, bytes| match bytes.first() {
-        Some(&packet::CONNECT) => {
+        Some(&codec::packet::CONNECT) => {
             client.set_format(&UNDECIDED);
             Detection::Yes(Box::new(Handshake::new(&mqtt, client, false)))
         }

@@ -1,13 +1,13 @@
 //! The outgoing message queue of one connection: QoS 1 and 2 messages that are in flight or
 //! waiting, and deferred messages.
 
-use super::hold::AckHold;
-use super::message::Delivery;
-use super::packet::{reason, PUBACK, PUBCOMP, PUBREC};
+use super::sessions::hold::AckHold;
+use super::codec::message::Delivery;
+use super::codec::packet::{reason, PUBACK, PUBCOMP, PUBREC};
 use super::session::is_live_only;
 use hubbub_hub::Item;
 use hubbub_shared::message::Message;
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::time::Instant;

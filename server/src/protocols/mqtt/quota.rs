@@ -1,9 +1,9 @@
 //! Capacity limits and per-tenant accounting for stored MQTT state.
 
-use hubbub_hub::memory;
+use hubbub_hub::quota::memory;
 use hubbub_hub::quota::{self, Tenant};
-use hubbub_shared::limits::{Limits, MAX_MQTT_BYTES};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{Limits, MAX_MQTT_BYTES};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::collections::HashMap;
 
 /// Returns the total byte budget, of which each kind of state may use a fraction.

@@ -8,21 +8,22 @@
 //! The session lock is acquired inside channel locks, so never publish or subscribe while holding
 //! it.
 
-use super::buffer::{WriteBuffer, QueueProgress, SessionWrite};
+use super::sessions::buffer::{WriteBuffer, QueueProgress, SessionWrite};
 use super::filter::{TopicFilter, ParsedFilter, RETAIN_AS_PUBLISHED, NO_LOCAL};
-use super::message::{self, Delivery, MessageAttributes};
-use super::packet::PUBREL;
+use super::codec::message::{self, Delivery, MessageAttributes};
+use super::codec::packet::PUBREL;
 use super::queue::{AckOutcome, QueueEntry, EntryId, SharedGroup, OutboundQueue};
-use super::record::{SessionKey, PendingWill, Will};
-use super::write::WireFormat;
-use crate::access::ReadFilter;
+use super::sessions::record::{SessionKey, PendingWill, Will};
+use super::codec::encode::WireFormat;
+use crate::auth::ReadFilter;
 use crate::operations::{Caller, Server};
-use hubbub_hub::{memory, TurnContext, ChannelFilter, Client, Handler, Item, Login, Subscription, HandlerAction};
-use hubbub_shared::access::{SubjectKind, Permission};
+use hubbub_hub::quota::memory;
+use hubbub_hub::{TurnContext, ChannelFilter, Client, Handler, Item, Login, Subscription, HandlerAction};
+use hubbub_shared::protocol::access::{SubjectKind, Permission};
 use hubbub_shared::encoding::MessageRef;
 use hubbub_shared::names::{is_dead_letter_channel, is_system_channel};
-use hubbub_shared::refusal::{Code, ProtocolError};
-use hubbub_store::repository::sessions::{Change, Fence};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::mqtt::sessions::{Change, Fence};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,12 +1,12 @@
 //! Checks that batching and the fast path do not change the effect of a publish.
 
 use super::*;
-use crate::access::AccessControl;
+use crate::auth::AccessControl;
 use crate::cluster::ServerManager;
 use crate::services::Services;
 use hubbub_hub::outbox::NextWrite;
 use hubbub_hub::{Hub, Subscription};
-use hubbub_shared::limits::Limits;
+use hubbub_shared::protocol::limits::Limits;
 use hubbub_shared::names::Pattern;
 use proptest::prelude::*;
 use std::net::SocketAddr;

@@ -6,30 +6,30 @@
 mod info;
 mod options;
 mod publish;
-mod read;
+mod decode;
 mod services;
 mod subscription;
-mod write;
+mod encode;
 
 pub use info::Nats;
 pub use subscription::FORMAT;
 
-use crate::access::ReadFilter;
-use crate::net::connection::{Input, Protocol, LARGE_FRAME_THRESHOLD};
+use crate::auth::ReadFilter;
+use crate::net::connection_handler::{Input, Protocol, LARGE_FRAME_THRESHOLD};
 use crate::net::listener::ProtocolFactory;
 use crate::operations::{validate_short_text, Caller, PendingLogin, CommandSlot, PublishBatch, Server};
 use crate::translate::{self, SUBJECTS};
 use hubbub_hub::{TurnContext, Client, CloseReason, Handler, Subscription};
-use hubbub_shared::limits::{MAX_ID_BYTES, MAX_PENDING_COMMANDS};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::limits::{MAX_ID_BYTES, MAX_PENDING_COMMANDS};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use options::Options;
-use read::Op;
+use decode::Op;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use subscription::{send, NatsSubscription, WEBSOCKET_FORMAT};
-use write::{push_error, permissions_violation};
+use encode::{push_error, permissions_violation};
 
 /// The idle time after which a client is pinged. Matches nats-server's default.
 const PING_INTERVAL: Duration = Duration::from_secs(120);
@@ -329,7 +329,7 @@ impl Protocol for Connection {
         let mut result = Ok(());
         while result.is_ok() && !turn.should_yield() && !self.is_paused && self.command_slot.is_empty() {
             let limits = if self.is_connected { &server.hub.limits } else { server.limits_for(&self.caller) };
-            match read::decode(&unread[consumed..], limits.max_frame) {
+            match decode::decode(&unread[consumed..], limits.max_frame) {
                 Ok(None) => break,
                 Ok(Some((op, length))) => {
                     self.last_activity = turn.now.instant;

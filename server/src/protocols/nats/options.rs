@@ -1,7 +1,7 @@
 //! Parsing of the options in a NATS `CONNECT`.
 
-use super::read::parse_json_object;
-use hubbub_shared::refusal::{Code, ProtocolError};
+use super::decode::parse_json_object;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 

@@ -1,19 +1,19 @@
 //! Routes a NATS `PUB` to a channel, to a hub service, or back to the caller of a service that the
 //! client provides.
 
-use super::read::{self, Publish};
+use super::decode::{self, Publish};
 use super::services::{ReplyTarget, SERVICE_DESCRIPTION, DISCOVERY_PREFIX, ERROR_HEADER, NO_JETSTREAM_REPLY, RESPONSE_PREFIX};
 use super::subscription::send;
-use super::write::permissions_violation;
+use super::encode::permissions_violation;
 use super::{is_valid_subject, Connection, SUBSCRIPTION_SCAN_COST};
 use crate::operations::{self, Call, NewRequest, PublishBatch, Server};
 use crate::translate::SUBJECTS;
 use hubbub_hub::check_size;
 use hubbub_hub::{TurnContext, Handler};
-use hubbub_shared::command::{Command, CommandSpec, MAX_ARGS};
+use hubbub_shared::protocol::command::{Command, CommandSpec, MAX_ARGS};
 use hubbub_shared::encoding::Payload;
 use hubbub_shared::message::Message;
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use std::time::Duration;
 
 /// The timeout for requests to hub services. NATS requests do not carry one.
@@ -65,7 +65,7 @@ impl Connection {
         let subject = publish.subject;
         let reply = publish.reply.map(|reply| SUBJECTS.valid_channel(reply)).transpose()?;
         let message =
-            Message::from_bytes(publish.payload, read::parse_headers(publish.headers.unwrap_or_default())?, reply);
+            Message::from_bytes(publish.payload, decode::parse_headers(publish.headers.unwrap_or_default())?, reply);
         // Checked early, so that an oversized message does not fail the rest of its batch.
         check_size(message.payload.get(), message.headers.as_json(), &server.hub.limits)?;
 

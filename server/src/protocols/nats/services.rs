@@ -1,10 +1,10 @@
 //! Presents hub services through the NATS service API: replies, error headers and `$SRV` discovery.
 
-use super::write::{one_line, push_hub_message};
+use super::encode::{one_line, push_hub_message};
 use hubbub_builtin::BUILTINS;
 use hubbub_shared::encoding::Payload;
-use hubbub_shared::refusal::{Code, ProtocolError};
-use hubbub_shared::reply::ServiceInfo;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::ServiceInfo;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -1,15 +1,15 @@
 //! NATS subscriptions, and the output formats through which the hub writes to NATS clients.
 
 use super::services::{ReplyTarget, RESPONSE_PREFIX};
-use super::write::{bare_payload, push_envelope, push_closing, push_error, push_message, push_hub_message, permissions_violation};
-use crate::access::ReadFilter;
+use super::encode::{bare_payload, push_envelope, push_closing, push_error, push_message, push_hub_message, permissions_violation};
+use crate::auth::ReadFilter;
 use crate::net::websocket::{push_binary, rewrite_binary};
 use crate::translate::SUBJECTS;
-use hubbub_hub::format::ZeroCopyEncoder;
+use hubbub_hub::outbox::format::ZeroCopyEncoder;
 use hubbub_hub::{TurnContext, ChannelFilter, Client, Format, Handler, HandlerAction};
 use hubbub_shared::encoding::{MessageRef, Outgoing};
 use hubbub_shared::names::Pattern;
-use hubbub_shared::reply::Reply;
+use hubbub_shared::protocol::reply::Reply;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 //! Every operation has a timeout, so an unresponsive server is treated like an unreachable one. A
 //! connection that is lost or times out is never reused.
 
-use super::address::{PostgresUrl, Host};
+use super::url::{PostgresUrl, Host};
 use super::socket::Socket;
 use super::{dialect, tls};
 use crate::{Error, ErrorKind, Param, Sql, ToParam};

@@ -8,7 +8,7 @@
 //! its server number. Lock -1 guards schema migrations, -2 cleanup, and -3 the processing of
 //! messages published through SQL.
 
-mod address;
+mod url;
 mod columns;
 mod connection;
 mod dialect;
@@ -19,7 +19,7 @@ mod tls;
 mod transaction;
 mod watch;
 
-pub use address::PostgresUrl;
+pub use url::PostgresUrl;
 
 use crate::repository::retention::Cleaner;
 use crate::{WriteIntent, Budget, Database, Durability, Error, Expiry, ErrorKind, Reader, Transaction, Watch};

@@ -1,6 +1,6 @@
 //! The PostgreSQL reader, which connects lazily.
 
-use super::address::PostgresUrl;
+use super::url::PostgresUrl;
 use super::connection::Connection;
 use crate::{ChannelRow, Error, Expiry, RetentionLimits, ErrorKind, Reader, Row, Sql, ToParam};
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! PostgreSQL schema creation and migration. All tables are in the `hubbub` schema.
 
 use super::connection::Connection;
-use crate::{migrations, respell, Error, ErrorKind};
+use crate::{migrations, name_migration, Error, ErrorKind};
 
 /// The PostgreSQL-specific migrations, which run before [`migrations::SHARED`].
 const POSTGRES_MIGRATIONS: &[&str] = &[
@@ -48,7 +48,7 @@ fn apply_migrations(connection: &mut Connection) -> Result<(), Error> {
     for step in &steps[version..] {
         connection.execute_batch(step)?;
         if migrations::needs_name_conversion(step) {
-            respell::run(connection, true)?;
+            name_migration::run(connection, true)?;
         }
     }
     if version < steps.len() {

@@ -3,7 +3,7 @@
 //! The runtime's reactor belongs to the thread that serves clients. Using it would wake that thread
 //! for every database response and every new timeout.
 
-use super::address::Host;
+use super::url::Host;
 use rustix::event::{self, PollFd, PollFlags, Timespec};
 use socket2::{Domain, SockAddr, TcpKeepalive, Type};
 use std::future::Future;

@@ -1,6 +1,6 @@
 //! A rustls adapter for `tokio_postgres`.
 
-use super::address::{PostgresUrl, Host, TlsVerification};
+use super::url::{PostgresUrl, Host, TlsVerification};
 use super::socket::Socket;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider};

@@ -12,7 +12,7 @@ use crate::repository::queue::{NewJob, QueueId};
 use crate::{
     WriteIntent, ChannelState, Durability, Error, ErrorKind, Param, Payload, Record, Sql, DedupRecord, ToParam, Transaction,
 };
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use tokio_postgres::types::ToSql;

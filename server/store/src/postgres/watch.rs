@@ -2,7 +2,7 @@
 //!
 //! Uses a dedicated connection that never writes, so it stays responsive while commits are blocked.
 
-use super::address::PostgresUrl;
+use super::url::PostgresUrl;
 use super::connection::Connection;
 use crate::{Error, Replication, Watch};
 use std::time::Duration;

@@ -4,7 +4,8 @@
 //! leaves an empty row as a tombstone, so the feed needs no deletion log. A transaction must
 //! declare a [`crate::WriteIntent`] for each channel that it changes, which locks the row.
 
-use super::{attachment, feed, queue, retained, session_queue, FeedCursor};
+use super::{attachment, feed, queue, FeedCursor};
+use super::mqtt::{retained, session_queue};
 use crate::{Error, RetentionLimits, Param, Reader, Row, Sql, ToParam, Transaction};
 
 const FEED: &str = "channels";

@@ -7,7 +7,7 @@
 
 use crate::page::{is_live, select_messages};
 use crate::{Error, Expiry, Page, HlcRange, Reader, Record, Sql, ToParam, Transaction};
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use std::collections::HashSet;
 
 /// A scan across all channels reads at most this many times the page size.

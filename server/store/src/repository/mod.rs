@@ -1,6 +1,7 @@
 //! Typed queries on the tables common to both backends. Each module is a set of functions over
 //! [`Sql`].
 
+pub mod mqtt;
 pub mod attachment;
 pub mod channels;
 pub mod envelope;
@@ -10,12 +11,8 @@ pub mod history;
 pub mod inbox;
 pub mod peers;
 pub mod queue;
-pub mod redeliveries;
-pub mod retained;
 pub mod retention;
 pub mod schedule;
-pub mod session_queue;
-pub mod sessions;
 
 pub use feed::{Changes, FeedCursor};
 

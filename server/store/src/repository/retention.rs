@@ -8,7 +8,7 @@
 use super::history::raise_watermark;
 use crate::key_expiry::KeyExpiry;
 use crate::{ChannelState, Error, Row, Sql, Transaction};
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use std::collections::{HashMap, VecDeque};
 
 /// Must match the constant in the definition of `message_skewed`.

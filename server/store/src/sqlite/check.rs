@@ -6,7 +6,7 @@ use super::files::Files;
 use super::transaction::MESSAGE_BYTES_SQL;
 use super::SqliteReader;
 use crate::{Error, ErrorKind};
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use rusqlite::Connection;
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! The SQLite backend: a single file, `hubbub.db`, shared by the servers on one machine.
 
 mod check;
-mod counts;
+mod channel_cache;
 mod database;
 mod dialect;
 mod files;

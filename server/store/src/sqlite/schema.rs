@@ -2,7 +2,7 @@
 
 use super::dialect::{self, translate_migration};
 use crate::migrations::{needs_name_conversion, shared, SHARED};
-use crate::{respell, Error, Row, Sql, ToParam};
+use crate::{name_migration, Error, Row, Sql, ToParam};
 use rusqlite::{Connection, Result};
 
 /// Identifies a Hubbub database in the file header: `Hubb` in ASCII.
@@ -44,7 +44,7 @@ pub fn upgrade(connection: &Connection, steps: &[String]) -> Result<(), Error> {
         let transaction = connection.unchecked_transaction()?;
         transaction.execute_batch(step)?;
         if needs_name_conversion(step) {
-            respell::run(&mut MigrationSql(connection), false)?;
+            name_migration::run(&mut MigrationSql(connection), false)?;
         }
         transaction.pragma_update(None, "user_version", version as u32 + 1)?;
         transaction.pragma_update(None, "application_id", APPLICATION_ID)?;

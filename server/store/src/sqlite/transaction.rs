@@ -1,13 +1,13 @@
 //! SQLite write transactions, and the state that the writer caches between them.
 
-use super::counts::{ChannelCache, CachedChannel};
+use super::channel_cache::{ChannelCache, CachedChannel};
 use super::dialect;
 use super::files::Files;
 use super::lock::WriteGuard;
 use super::space::{Purpose, SpaceLimit};
 use crate::page::to_columns;
 use crate::{ChannelState, Error, ErrorKind, Param, Record, Row, Sql, DedupRecord, ToParam, Transaction};
-use hubbub_shared::message_id::MessageId;
+use hubbub_shared::message::id::MessageId;
 use rusqlite::{params, CachedStatement, Connection, OptionalExtension, Result as SqliteResult};
 use std::ops::Range;
 

@@ -1,12 +1,12 @@
 //! Tests of command parsing and output in the text encoding.
 
 use super::*;
-use crate::command::Op;
+use crate::protocol::command::Op;
 use crate::encoding::PublishedRef;
 use crate::encoding::{Encoding, Outgoing};
-use crate::message_id::MessageId;
+use crate::message::id::MessageId;
 use crate::names::{ChannelName, ClientName};
-use crate::reply::{HelpReply, TextReply, TopicReply};
+use crate::protocol::reply::{HelpReply, TextReply, TopicReply};
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -52,7 +52,7 @@ fn help_fits_into_80_columns() {
         about: spec.about.to_owned(),
         arguments: Vec::new(),
     };
-    let all: Vec<CommandHelp> = crate::command::COMMANDS.iter().map(row).collect();
+    let all: Vec<CommandHelp> = crate::protocol::command::COMMANDS.iter().map(row).collect();
     let render = |commands: &[CommandHelp]| {
         let mut out = Vec::new();
         push_ok(&Reply::Help(HelpReply { commands: commands.to_vec() }), &mut out);

@@ -3,8 +3,8 @@
 //! Every message, job, schedule, attachment and token is an *item* with a unique, ascending id. An observation may precede the
 //! acknowledgement. Items are dropped after [`RETAINED_ROUNDS`], which bounds memory.
 
-use crate::promises::{promises, Violations, Promise};
-use crate::record::Time;
+use crate::guarantees::{promises, Violations, Promise};
+use crate::history::Time;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 promises! {

@@ -12,7 +12,7 @@ mod workload;
 
 use crate::env_number;
 use fastrand::Rng;
-use hubbub_tests::disk::Backend;
+use hubbub_tests::environment::storage::Backend;
 use hubbub_tests::wait;
 use ledger::{Fact, Ledger, KINDS};
 use rig::{Plan, Rig};

@@ -2,8 +2,8 @@
 //! in valid ones.
 
 use super::ledger::{self, Fact, Kind, Ledger, KINDS, RETAINED_ROUNDS};
-use crate::promises::Promise;
-use crate::record::Time;
+use crate::guarantees::Promise;
+use crate::history::Time;
 use std::collections::BTreeSet;
 
 /// Histories that violate exactly one guarantee. The servers are `s0`, `s1` and `s2`; the first

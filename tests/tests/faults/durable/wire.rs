@@ -1,7 +1,7 @@
 //! Minimal MQTT and HTTP clients. Unlike the harness clients, they return an error instead of
 //! panicking when the server fails.
 
-use hubbub_tests::brokers::{packet, text};
+use hubbub_tests::client::brokers::{packet, text};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //! intact.
 
 use super::{Form, Connection, FORMS};
-use hubbub_tests::wire::frame;
+use hubbub_tests::client::codec::frame;
 use hubbub_tests::{Encoding, Hub};
 
 #[test]

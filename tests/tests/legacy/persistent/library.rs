@@ -3,7 +3,7 @@
 
 use super::{Form, Connection, FORMS};
 use futures::executor::block_on;
-use hubbub_client::persistent::{Error, Options};
+use hubbub_client::legacy::persistent::{Error, Options};
 use hubbub_tests::{hubbub, Hub};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //! provider failures.
 
 use super::{Form, Connection, FORMS};
-use hubbub_tests::wire::frame;
+use hubbub_tests::client::codec::frame;
 use hubbub_tests::Cluster;
 use hubbub_tests::{wait, Encoding, Hub};
 use serde_json::{json, Value};

@@ -4,7 +4,7 @@
 //! allowed only if it takes effect.
 
 use super::{restrict, permission_matrix};
-use hubbub_tests::brokers::{packet, text, Connect, Mqtt, Nats};
+use hubbub_tests::client::brokers::{packet, text, Connect, Mqtt, Nats};
 use hubbub_tests::{Client, Hub};
 
 /// MQTT 5.0 §2.4.

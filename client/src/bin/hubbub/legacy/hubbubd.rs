@@ -3,7 +3,7 @@
 use crate::exit::Failure;
 use async_io::Timer;
 use async_process::Child;
-use hubbub_shared::run::ReadyInfo;
+use hubbub_shared::run_file::ReadyInfo;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;

@@ -1,14 +1,14 @@
 //! `hubbub legacy persistent`: a client for the persistent protocol, in plain JSON or jsonpickle
 //! form.
 
-use crate::bench::report::{round, Latencies};
+use crate::commands::bench::report::{round, Latencies};
 use crate::connect::Globals;
 use crate::exit::Failure;
 use crate::output::Output;
-use crate::ping::PingArgs;
+use crate::commands::ping::PingArgs;
 use crate::units::{parse_count, format_count};
 use clap::{Args, Subcommand, ValueEnum};
-use hubbub_client::persistent::{Connection, Error, Options};
+use hubbub_client::legacy::persistent::{Connection, Error, Options};
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::json as raw_json;
 use serde::de::IgnoredAny;

@@ -2,8 +2,8 @@
 //! never saved.
 
 use crate::connect::state_dir;
-use crate::files::{create_private_dir, replace};
-use hubbub_shared::command::{Op, CommandSpec};
+use crate::private_file::{create_private_dir, replace};
+use hubbub_shared::protocol::command::{Op, CommandSpec};
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};

@@ -6,15 +6,15 @@
 mod full;
 mod history;
 mod inbox;
-mod line;
-mod local;
+mod parser;
+mod local_commands;
 mod piped;
 mod plain;
 mod reply;
 mod session;
 #[cfg(test)]
 mod tests;
-mod wording;
+mod format;
 
 use crate::connect::Globals;
 use crate::exit::{Exit, Failure};

@@ -4,12 +4,12 @@
 //! Replies and messages go to standard output and errors to standard error. The exit code is the
 //! most severe one of any line.
 
-use super::line::InputMode;
+use super::parser::InputMode;
 use super::session::{Outcome, Session, Execution};
 use crate::connect::Globals;
 use crate::connect::OnDisconnect;
 use crate::exit::{Exit, Failure};
-use crate::lines;
+use crate::input;
 use crate::output::{print_error, Output};
 use futures::future::LocalBoxFuture;
 use futures::FutureExt;
@@ -37,7 +37,7 @@ struct Script {
 
 impl Script {
     async fn run(&mut self) -> Result<(), Failure> {
-        let input = lines::stdin_lines();
+        let input = input::stdin_lines();
         loop {
             let batch = futures::select_biased! {
                 batch = input.recv().fuse() => batch,

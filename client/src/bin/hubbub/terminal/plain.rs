@@ -5,12 +5,12 @@
 //! command makes this client a slow consumer.
 
 use super::history::{contains_secret, History};
-use super::line::{needs_password_prompt, InputMode};
+use super::parser::{needs_password_prompt, InputMode};
 use super::session::{Outcome, Session, Execution, IDLE_TIMEOUT};
 use crate::connect::Globals;
 use crate::connect::OnDisconnect;
 use crate::exit::{Exit, Failure};
-use crate::secret;
+use crate::prompt;
 use crate::style::Style;
 use async_signal::{Signal, Signals};
 use futures::future::LocalBoxFuture;
@@ -62,7 +62,7 @@ pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
             let entries: Vec<String> = readline.get_history_entries().iter().cloned().collect();
             let _ = readline.flush();
             drop(readline);
-            let password = secret::read_secret(&format!("Password for {}", escape_text(&name)));
+            let password = prompt::read_secret(&format!("Password for {}", escape_text(&name)));
             (readline, printer) = open_editor(&prompt, entries)?;
             if let Ok(password) = password {
                 lines.push_back(format!("/login {name} {password}"));

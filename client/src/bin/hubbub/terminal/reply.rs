@@ -1,8 +1,8 @@
 //! Renders JSON replies as the hub's text encoding would.
 
-use super::line::HubCommand;
+use super::parser::HubCommand;
 use hubbub_client::reply::{Done, HelpReply, PublishedReply, Reply};
-use hubbub_shared::command::{Op, Encodings, CommandSpec};
+use hubbub_shared::protocol::command::{Op, Encodings, CommandSpec};
 use hubbub_shared::encoding::text;
 use serde_json::value::RawValue;
 
@@ -112,7 +112,7 @@ pub fn without_json_only(mut help: HelpReply) -> HelpReply {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::line::{parse_line, Action, ParseContext, InputMode};
+    use super::super::parser::{parse_line, Action, ParseContext, InputMode};
     use super::*;
 
     fn render(line: &str, ok: &str) -> String {

@@ -3,10 +3,10 @@
 //! A session does not access the terminal. It returns its output as bytes.
 
 use super::inbox::{Incoming, Inbox};
-use super::line::{last_channel, parse_line, send_action, Action, HubCommand, ParseContext, InputMode, Target};
-use super::local::{LocalCommand, LOCAL_COMMANDS};
+use super::parser::{last_channel, parse_line, send_action, Action, HubCommand, ParseContext, InputMode, Target};
+use super::local_commands::{LocalCommand, LOCAL_COMMANDS};
 use super::reply::{push_done, push_reply, without_json_only};
-use super::wording::push_incoming;
+use super::format::push_incoming;
 use crate::connect::Globals;
 use crate::exit::{Exit, Failure};
 use crate::output::{push_json, OutputFormat};
@@ -14,13 +14,13 @@ use crate::style::Style;
 use futures::future::LocalBoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use hubbub_client::{Client, Error, Event, ProtocolError, Requests, Subscription};
-use hubbub_shared::command::Op;
+use hubbub_shared::protocol::command::Op;
 use hubbub_shared::encoding::escape::escape_text;
 use hubbub_shared::encoding::text;
 use hubbub_shared::encoding::text::quoted_list;
-use hubbub_shared::limits::DEFAULT_REQUEST_TIMEOUT;
+use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
 use hubbub_shared::names::Pattern;
-use hubbub_shared::refusal::Code;
+use hubbub_shared::protocol::error::Code;
 use serde_json::json;
 use serde_json::value::RawValue;
 use std::future::poll_fn;

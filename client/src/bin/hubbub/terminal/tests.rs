@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use super::line::InputMode;
+use super::parser::InputMode;
 use super::session::{Outcome, Session, Execution};
 use crate::connect::Globals;
 use crate::connect::OnDisconnect;

@@ -5,7 +5,7 @@
 //! run on an executor thread.
 
 use crate::files;
-use hubbub_shared::fleet::Report;
+use hubbub_shared::legacy::fleet::Report;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};

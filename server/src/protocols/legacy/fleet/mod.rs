@@ -12,10 +12,10 @@ mod shared;
 
 pub use shared::Fleet;
 
-use crate::net::connection::{Input, Protocol};
+use crate::net::connection_handler::{Input, Protocol};
 use coordinator::LineOutcome;
 use hubbub_hub::{TurnContext, Client, CloseReason, Format};
-use hubbub_shared::refusal::{Code, ProtocolError};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
 use line::Line;
 use shared::Member;
 use std::sync::Arc;

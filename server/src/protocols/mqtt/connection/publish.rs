@@ -1,19 +1,19 @@
 //! Handling of incoming `PUBLISH` packets: batching, retained updates and acknowledgments.
 
 use super::super::filter::SHARE_PREFIX;
-use super::super::message;
-use super::super::packet::reason::*;
-use super::super::packet::*;
-use super::super::packet_ids::PacketIds;
-use super::super::read::{validate_topic, ApplicationMessage};
+use crate::protocols::mqtt::codec::message;
+use crate::protocols::mqtt::codec::packet::reason::*;
+use crate::protocols::mqtt::codec::packet::*;
+use crate::protocols::mqtt::sessions::packet_ids::PacketIds;
+use crate::protocols::mqtt::codec::decode::{validate_topic, ApplicationMessage};
 use super::{Response, Connection, PendingPublishes, MAX_TOPIC_ALIASES};
 use crate::operations::{PublishBatch, Server};
 use crate::translate::TOPICS;
 use hubbub_hub::check_size;
 use hubbub_hub::{TurnContext, CommitReceipt, PendingCommand, PublishOutcome};
-use hubbub_shared::limits::MAX_ENCODED_CHANNEL_BYTES;
-use hubbub_shared::refusal::{Code, ProtocolError};
-use hubbub_store::repository::sessions::PACKET_BYTES;
+use hubbub_shared::protocol::limits::MAX_ENCODED_CHANNEL_BYTES;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::mqtt::sessions::PACKET_BYTES;
 use std::borrow::Cow;
 
 /// The number of unreleased packet IDs that a persistent session may have even when over quota:

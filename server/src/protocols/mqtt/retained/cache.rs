@@ -1,10 +1,10 @@
 //! The retained message cache: the database's contents, overlaid with unsaved updates.
 
-use super::super::message::MessageAttributes;
+use crate::protocols::mqtt::codec::message::MessageAttributes;
 use super::super::quota::Usage;
 use hubbub_hub::quota::Tenant;
 use hubbub_shared::message::Message;
-use hubbub_store::repository::retained::Retained;
+use hubbub_store::repository::mqtt::retained::Retained;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;

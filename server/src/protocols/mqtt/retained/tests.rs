@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::access::AccessControl;
+use crate::auth::AccessControl;
 use crate::cluster::ServerManager;
 use crate::services::Services;
 use crate::store::Store;

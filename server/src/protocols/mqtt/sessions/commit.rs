@@ -1,15 +1,15 @@
 //! Applies buffered session writes to the database, enforcing the queue quotas.
 
-use super::super::buffer::{QueueProgress, Redelivery, EnqueueBatch, SessionWrite};
-use super::super::index::Target;
+use super::buffer::{QueueProgress, Redelivery, EnqueueBatch, SessionWrite};
+use super::index::Target;
 use super::super::quota;
-use super::super::record::{job_key, EncodedJob};
+use super::record::{job_key, EncodedJob};
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{Login, Principal};
-use hubbub_shared::limits::{Limits, MAX_SESSION_MESSAGES};
-use hubbub_store::repository::redeliveries;
-use hubbub_store::repository::session_queue::{self, Occupancy, Writes};
-use hubbub_store::repository::sessions::{self, Change, SessionId};
+use hubbub_shared::protocol::limits::{Limits, MAX_SESSION_MESSAGES};
+use hubbub_store::repository::mqtt::redeliveries;
+use hubbub_store::repository::mqtt::session_queue::{self, Occupancy, Writes};
+use hubbub_store::repository::mqtt::sessions::{self, Change, SessionId};
 use hubbub_store::{Error, Sql};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};

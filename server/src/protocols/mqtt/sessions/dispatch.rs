@@ -1,27 +1,25 @@
 //! Dispatches the messages that this server accepts to matching persistent sessions.
 
-use super::super::buffer::{EnqueueBatch, SessionWrite};
+use super::buffer::{EnqueueBatch, SessionWrite};
 use super::super::filter::NO_LOCAL;
-use super::super::hold::{AckHold, AckWaiter};
-use super::super::index::{SessionIndex, StoredSession, Target};
-use super::super::message::MessageAttributes;
-use super::super::packet_ids::PacketIds;
+use super::hold::{AckHold, AckWaiter};
+use super::index::{SessionIndex, StoredSession, Target};
+use crate::protocols::mqtt::codec::message::MessageAttributes;
+use super::packet_ids::PacketIds;
 use super::super::queue::{QueueEntry, SharedGroup};
 use super::super::quota;
-use super::super::record::SessionKey;
+use super::record::SessionKey;
 use super::super::session::{is_live_only, MESSAGE_COST};
 use super::commit::commit;
 use super::Mqtt;
 use crate::engine::{CommitHook, Hint, WriteOp};
-use hubbub_hub::{
-    memory, AcceptedBatch, TurnContext, Client, Handler, Item, Now, PendingCommand, PublishHook, Subscription, HandlerAction,
-    Audience,
-};
-use hubbub_shared::access::SubjectKind;
+use hubbub_hub::quota::memory;
+use hubbub_hub::{AcceptedBatch, TurnContext, Client, Handler, Item, Now, PendingCommand, PublishHook, Subscription, HandlerAction, Audience};
+use hubbub_shared::protocol::access::SubjectKind;
 use hubbub_shared::encoding::MessageRef;
-use hubbub_shared::message_id::MessageId;
-use hubbub_shared::refusal::{Code, ProtocolError};
-use hubbub_store::repository::sessions;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::mqtt::sessions;
 use hubbub_store::{Error, Transaction};
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;

@@ -6,7 +6,7 @@
 //! refreshing its index. Every poll renews the lease, so publishers wait only on a server that has
 //! stalled.
 
-use super::super::index::StoredSession;
+use super::index::StoredSession;
 use super::{Mqtt, Runtime};
 use crate::rt;
 use futures::future::join_all;

@@ -5,20 +5,21 @@
 //! session's messages move there in the transaction that deletes it. Those of other sessions go
 //! through the write-behind buffer.
 
-use super::super::buffer::{Redelivery, SessionWrite};
+use super::buffer::{Redelivery, SessionWrite};
 use super::super::filter::{TopicFilter, ParsedFilter};
-use super::super::message::{self, MessageAttributes};
+use crate::protocols::mqtt::codec::message::{self, MessageAttributes};
 use super::super::queue::{QueueEntry, SharedGroup};
 use super::super::session::{Session, MESSAGE_COST};
-use super::super::{quota, record};
+use super::super::quota;
+use super::record;
 use super::timers::CLAIM;
 use super::{Mqtt, Runtime};
 use crate::engine::Hint;
 use crate::rt;
 use hubbub_hub::{AcceptedBatch, TurnContext, Item, Now, Principal, MessageBatch};
-use hubbub_shared::limits::MAX_SHARED_ATTEMPTS;
+use hubbub_shared::protocol::limits::MAX_SHARED_ATTEMPTS;
 use hubbub_store::repository::queue::Job;
-use hubbub_store::repository::redeliveries;
+use hubbub_store::repository::mqtt::redeliveries;
 use std::sync::atomic::AtomicUsize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,14 +3,14 @@
 //! The accepting server sends the messages over the cluster link. The publisher waits for the
 //! peer's reply, which is sent once the peer's holds are released or have failed.
 
-use super::super::buffer::{QueueProgress, EnqueueBatch, SessionWrite};
-use super::super::hold::{AckHold, AckWaiter};
+use super::buffer::{QueueProgress, EnqueueBatch, SessionWrite};
+use super::hold::{AckHold, AckWaiter};
 use super::super::queue::QueueEntry;
-use super::super::record::SessionKey;
+use super::record::SessionKey;
 use super::Mqtt;
 use crate::rt;
 use hubbub_hub::TurnContext;
-use hubbub_store::repository::sessions::{Fence, SessionId};
+use hubbub_store::repository::mqtt::sessions::{Fence, SessionId};
 use serde::{Deserialize, Serialize};
 use std::future::Future;
 use std::sync::Arc;

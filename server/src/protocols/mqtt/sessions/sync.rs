@@ -1,14 +1,14 @@
 //! The task that commits the write-behind buffer, refreshes the session index, and tails the queues
 //! of connected sessions.
 
-use super::super::buffer::{QueueProgress, Redelivery, SessionWrite};
-use super::super::hold::AckHold;
-use super::super::index::{SessionIndex, StoredSession, StoredSubscription, Target};
-use super::super::message::output_format;
+use super::buffer::{QueueProgress, Redelivery, SessionWrite};
+use super::hold::AckHold;
+use super::index::{SessionIndex, StoredSession, StoredSubscription, Target};
+use crate::protocols::mqtt::codec::message::output_format;
 use super::super::queue::QueueEntry;
-use super::super::record::SessionKey;
+use super::record::SessionKey;
 use super::super::session::MESSAGE_COST;
-use super::super::write::WireFormat;
+use crate::protocols::mqtt::codec::encode::WireFormat;
 use super::commit::commit;
 use super::lease::INDEX_LEASE;
 use super::{read_queue, Mqtt};
@@ -18,9 +18,9 @@ use futures::future::select;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{TurnContext, CloseReason, Login, Now, PendingCommand, Principal};
 use hubbub_shared::names::ClientName;
-use hubbub_shared::refusal::{Code, ProtocolError};
-use hubbub_store::repository::session_queue::{self, Backlog};
-use hubbub_store::repository::sessions::{self, Change, SessionUpdate};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::mqtt::session_queue::{self, Backlog};
+use hubbub_store::repository::mqtt::sessions::{self, Change, SessionUpdate};
 use hubbub_store::repository::FeedCursor;
 use hubbub_store::Transaction;
 use parking_lot::{Mutex, RwLock};

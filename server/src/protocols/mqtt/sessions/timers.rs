@@ -1,8 +1,8 @@
 //! Will publication, and the durable timers for delayed wills and session expiry. Any server can
 //! claim a timer.
 
-use super::super::message::{self, MessageAttributes};
-use super::super::record::{PendingWill, Will};
+use crate::protocols::mqtt::codec::message::{self, MessageAttributes};
+use super::record::{PendingWill, Will};
 use super::{Mqtt, Runtime};
 use crate::engine::{Engine, Hint};
 use crate::operations::{Caller, PublishFuture};
@@ -11,9 +11,9 @@ use futures::future::join_all;
 use hubbub_hub::quota::Tenant;
 use hubbub_hub::{TurnContext, Now};
 use hubbub_shared::names::ClientName;
-use hubbub_shared::refusal::ProtocolError;
+use hubbub_shared::protocol::error::ProtocolError;
 use hubbub_store::repository::queue::{Claim, Lease};
-use hubbub_store::repository::sessions;
+use hubbub_store::repository::mqtt::sessions;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -114,7 +114,7 @@ mod tests {
     use crate::net::writer::Writer;
     use crate::store::Store;
     use hubbub_hub::Hub;
-    use hubbub_store::repository::sessions::{AttachRequest, Change, Identity};
+    use hubbub_store::repository::mqtt::sessions::{AttachRequest, Change, Identity};
     use hubbub_store::Sqlite;
 
     #[test]

@@ -4,8 +4,8 @@
 //! the responses. The original server's published results are printed for comparison.
 
 use super::wire::{Framing, Endpoint};
-use crate::bench::report::{per_second, round, Latencies};
-use crate::bench::run::with_progress;
+use crate::commands::bench::report::{per_second, round, Latencies};
+use crate::commands::bench::common::with_progress;
 use crate::connect::Globals;
 use crate::exit::{Exit, Failure};
 use crate::legacy::connection::raise_fd_limit;

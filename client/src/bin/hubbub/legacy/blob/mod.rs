@@ -3,7 +3,7 @@
 
 mod busy;
 mod demo;
-mod life;
+mod control;
 mod start;
 mod wire;
 
@@ -123,8 +123,8 @@ pub async fn run(globals: &Globals, args: BlobArgs) -> Result<Exit, Failure> {
         BlobCommand::Busy(args) => busy::run(globals, args, server).await,
         BlobCommand::BusyClient => busy::run_child(&server.await?).await,
         BlobCommand::Start(args) => start::run(globals, resolve_listen_addr(at)?, args).await,
-        BlobCommand::Status => return life::status(globals, resolve_listen_addr(at)?),
-        BlobCommand::Shutdown => life::shutdown(globals, resolve_listen_addr(at)?).await,
+        BlobCommand::Status => return control::status(globals, resolve_listen_addr(at)?),
+        BlobCommand::Shutdown => control::shutdown(globals, resolve_listen_addr(at)?).await,
         BlobCommand::InSession(args) => Err(start::exec_in_new_session(args)),
     }?;
     Ok(Exit::Success)

@@ -3,7 +3,7 @@
 //! The server runs in a new session so that it outlives this command and its terminal. Only one
 //! instance runs at a time.
 
-use super::life::{find_servers, RunningServer, BLOB};
+use super::control::{find_servers, RunningServer, BLOB};
 use crate::connect::{default_data_dir, Globals};
 use crate::exit::{Exit, Failure};
 use crate::legacy::connection::{with_timeout, RequestError};
@@ -11,7 +11,7 @@ use crate::legacy::hubbubd::{path_failure, find_program, wait_until_ready, tail,
 use crate::output::{print_notice, Output};
 use async_process::{Command, Stdio};
 use clap::Args;
-use hubbub_shared::run::ReadyInfo;
+use hubbub_shared::run_file::ReadyInfo;
 use nix::fcntl::{fcntl, FcntlArg, FdFlag};
 use rustix::fs::{flock, FlockOperation};
 use rustix::io::Errno;
@@ -131,7 +131,7 @@ pub async fn run(globals: &Globals, at: Option<SocketAddr>, args: StartArgs) -> 
     let failure = match wait_until_ready(&mut child, &ready_file, timeout).await {
         Ok(info) => return print_started(globals, &info, &log_path),
         Err(Some(status)) => {
-            let exit_status = crate::exec::describe_status(status);
+            let exit_status = crate::commands::messaging::exec::describe_status(status);
             Failure::new(Exit::Rejected, format!("{PROGRAM} exited during startup with {exit_status}"))
         }
         Err(None) => {

@@ -2,13 +2,13 @@
 //!
 //! A child process writes the files, so a slow disk never delays messages to the coordinator.
 
-use super::early::{local_error, stop_signals, interruptible, Abort};
-use super::folder::{self, WorkDir};
-use super::measure::{ProcessMonitor, Sample};
+use super::abort::{local_error, stop_signals, interruptible, Abort};
+use super::work_dir::{self, WorkDir};
+use super::monitor::{ProcessMonitor, Sample};
 use super::plan::{Plan, MB};
-use super::process::{hang_error, Progress, WriterProcess, WRITER_GRACE_PERIOD};
+use super::writer_process::{hang_error, Progress, WriterProcess, WRITER_GRACE_PERIOD};
 use super::wire::{Coordinator, Stage};
-use crate::board::{bar, elapsed_fraction, StatusArea, REFRESH_INTERVAL};
+use crate::progress::{bar, elapsed_fraction, StatusArea, REFRESH_INTERVAL};
 use crate::connect::Globals;
 use crate::exit::Failure;
 use crate::output::{print_notice, print_error, Output};
@@ -102,8 +102,8 @@ fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abo
     let write_error = |error: std::io::Error| {
         local_error(format!("cannot write in {}: {error}; choose another directory with --dir", parent.display()))
     };
-    let dir = WorkDir::create(parent, folder::PREFIX).map_err(write_error)?;
-    let free = folder::available_space(dir.path()).map_err(write_error)?;
+    let dir = WorkDir::create(parent, work_dir::PREFIX).map_err(write_error)?;
+    let free = work_dir::available_space(dir.path()).map_err(write_error)?;
     if free < plan.required_space() {
         return Err(local_error(format!(
             "not enough disk space: two files need {:.1} MB, and {:.1} MB are free in {}; lower --file-size or choose another directory with --dir",

@@ -1,11 +1,11 @@
 //! `hubbub legacy fleet demo`: runs a temporary coordinator and three differently configured
 //! clients, and prints their report.
 
-use super::early::{local_error, stop_signals, interruptible, Abort};
-use super::folder::WorkDir;
+use super::abort::{local_error, stop_signals, interruptible, Abort};
+use super::work_dir::WorkDir;
 use super::plan::Plan;
 use super::reports;
-use crate::board::{bar, elapsed_fraction, StatusArea, REFRESH_INTERVAL};
+use crate::progress::{bar, elapsed_fraction, StatusArea, REFRESH_INTERVAL};
 use crate::connect::Globals;
 use crate::exit::{Exit, Failure};
 use crate::legacy::hubbubd::{find_program, wait_until_ready, tail};
@@ -19,8 +19,8 @@ use futures::future::{join_all, select, Either};
 use futures::{select_biased, AsyncReadExt, FutureExt, StreamExt};
 use hubbub_client::{Delivery, Options, Subscription};
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::fleet::{Event, Report, ALL_CHANNELS};
-use hubbub_shared::run::ReadyInfo;
+use hubbub_shared::legacy::fleet::{Event, Report, ALL_CHANNELS};
+use hubbub_shared::run_file::ReadyInfo;
 use rustix::process::{kill_process, Pid, Signal};
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -222,7 +222,7 @@ async fn start_hub(
         let last_line = tail(&log).unwrap_or_default().pop();
         let last_line = last_line
             .map_or("its log is empty".to_owned(), |line| format!("last log line: {}", escape_text(&line)));
-        let exit_status = crate::exec::describe_status(status);
+        let exit_status = crate::commands::messaging::exec::describe_status(status);
         local_error(format!("the hub {} exited during startup with {exit_status}; {last_line}", program.display()))
     })
 }

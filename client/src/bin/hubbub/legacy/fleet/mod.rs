@@ -3,11 +3,11 @@
 
 mod client;
 mod demo;
-mod early;
-mod folder;
-mod measure;
+mod abort;
+mod work_dir;
+mod monitor;
 mod plan;
-mod process;
+mod writer_process;
 mod reports;
 mod wire;
 mod writer;
@@ -16,7 +16,7 @@ use super::connection::at_help;
 use crate::connect::Globals;
 use crate::exit::Failure;
 use clap::{Args, Subcommand};
-use early::Abort;
+use abort::Abort;
 use hubbub_shared::legacy::FLEET;
 
 /// Run test clients that write files, and print the reports of their runs

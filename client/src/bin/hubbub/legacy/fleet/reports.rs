@@ -4,14 +4,14 @@
 use crate::connect::{Globals, OnDisconnect};
 use crate::exit::{Exit, Failure};
 use crate::output::{print_error, Output};
-use crate::show;
+use crate::render;
 use crate::table::{format_seconds, Align, Table};
 use clap::Args;
 use hubbub_client::reply::HistoryReply;
 use hubbub_client::Error;
 use hubbub_shared::encoding::escape::escape_text;
-use hubbub_shared::fleet::{Report, REPORTS_CHANNEL};
-use hubbub_shared::refusal::Code;
+use hubbub_shared::legacy::fleet::{Report, REPORTS_CHANNEL};
+use hubbub_shared::protocol::error::Code;
 use serde_json::json;
 use serde_json::value::RawValue;
 
@@ -112,7 +112,7 @@ async fn fetch_reports(globals: &Globals) -> Result<Vec<(Box<RawValue>, Report)>
         Err(Error::Rejected(error)) if error.code == Code::NoSuchChannel => HistoryReply::default(),
         Err(error) => return Err(error.into()),
     };
-    if let Some(warning) = show::missing_servers_warning(&history.missing) {
+    if let Some(warning) = render::missing_servers_warning(&history.missing) {
         print_error(&warning);
     }
     let parse = |data: Box<RawValue>| {

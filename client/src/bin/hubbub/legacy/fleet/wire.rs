@@ -1,6 +1,6 @@
 //! A test client's line-based connection to the coordinator.
 
-use super::early::{interruptible, Abort};
+use super::abort::{interruptible, Abort};
 use crate::connect::with_default_port;
 use crate::exit::{Exit, Failure};
 use crate::legacy::connection::{resolve, with_timeout, RequestError};

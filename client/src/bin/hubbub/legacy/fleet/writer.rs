@@ -16,7 +16,7 @@
 //! failed MESSAGE          a fatal error
 //! ```
 
-use super::folder;
+use super::work_dir;
 use crate::exit::{Exit, Failure};
 use async_signal::{Signal, Signals};
 use clap::Args;
@@ -53,7 +53,7 @@ pub struct WriterArgs {
 /// Runs `hubbub legacy fleet writer`.
 pub fn run(args: &WriterArgs) -> Result<(), Failure> {
     // The directory is removed recursively on exit, so reject one that may hold other data.
-    if !folder::is_fresh(&args.dir).unwrap_or(false) {
+    if !work_dir::is_fresh(&args.dir).unwrap_or(false) {
         let message = "the writer requires an empty directory created by `hubbub legacy fleet client`";
         return Err(Failure::usage(message));
     }
@@ -94,10 +94,10 @@ pub fn run(args: &WriterArgs) -> Result<(), Failure> {
         let message = writer.describe_error(&error);
         // The parent also removes the directory, but it may already have exited.
         let _ = report(&format!("failed {message}"));
-        folder::remove(&args.dir);
+        work_dir::remove(&args.dir);
         return Err(Failure::silent(Exit::Usage));
     }
-    folder::remove(&args.dir);
+    work_dir::remove(&args.dir);
     Ok(())
 }
 
@@ -112,7 +112,7 @@ fn spawn_signal_handler(dir: PathBuf) -> io::Result<()> {
     let mut signals = Signals::new([Signal::Term, Signal::Int, Signal::Hup])?;
     spawn_thread("signals", move || {
         futures::executor::block_on(signals.next());
-        folder::remove(&dir);
+        work_dir::remove(&dir);
         std::process::exit(0);
     })
 }
@@ -128,7 +128,7 @@ fn spawn_ack_reader(dir: PathBuf) -> io::Result<Receiver<()>> {
                 break;
             }
         }
-        folder::remove(&dir);
+        work_dir::remove(&dir);
         std::process::exit(0);
     })?;
     Ok(receiver)
@@ -230,7 +230,7 @@ impl<'a> Writer<'a> {
         let file_len = self.current_file.as_ref().map_or(0, |(_, bytes)| *bytes);
         let mb = |bytes: u64| bytes as f64 / super::plan::MB;
         let free =
-            folder::available_space(&self.args.dir).map_or_else(|e| e.to_string(), |b| format!("{:.1} MB", mb(b)));
+            work_dir::available_space(&self.args.dir).map_or_else(|e| e.to_string(), |b| format!("{:.1} MB", mb(b)));
         format!(
             "the disk is full: file {} needed {:.1} MB more, and {free} were free in {dir}",
             self.completed_files + 1,

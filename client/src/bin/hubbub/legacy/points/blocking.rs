@@ -2,7 +2,7 @@
 //!
 //! Like the original server, it uses blocking I/O and serves one client at a time.
 
-use hubbub_shared::points::{encode_response, RANDOM_LEN};
+use hubbub_shared::legacy::points::{encode_response, RANDOM_LEN};
 use rustix::net::{bind, listen, socket_with, sockopt, AddressFamily, SocketFlags, SocketType};
 use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream};
@@ -74,7 +74,7 @@ fn listen_with_backlog(backlog: i32) -> io::Result<TcpListener> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::answer::fetch_points;
+    use super::super::response::fetch_points;
     use super::*;
 
     #[test]

@@ -3,22 +3,22 @@
 //! The load test checks the local port and file descriptor limits first, and compares the results
 //! with a blocking server.
 
-mod answer;
+mod response;
 mod blocking;
-mod crowd;
-mod outcome;
+mod load;
+mod report;
 mod plot;
 
 use super::connection::{at_help, select_address, raise_fd_limit};
-use crate::bench::run::with_progress;
+use crate::commands::bench::common::with_progress;
 use crate::connect::Globals;
 use crate::exit::Failure;
 use crate::output::Output;
 use blocking::{BlockingServer, BACKLOG};
 use clap::Args;
-use crowd::{run_load, LoadResult};
+use load::{run_load, LoadResult};
 use hubbub_shared::legacy::POINTS;
-use outcome::{Report, ServerResult};
+use report::{Report, ServerResult};
 use serde_json::json;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -74,7 +74,7 @@ pub async fn run(globals: &Globals, args: PointsArgs) -> Result<(), Failure> {
 
     let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
     let addr = select_address(args.at.as_deref(), &POINTS, timeout).await?;
-    let points = answer::fetch_points(addr, timeout).await.map_err(|error| error.into_failure(addr))?;
+    let points = response::fetch_points(addr, timeout).await.map_err(|error| error.into_failure(addr))?;
 
     let mut out = Output::new();
     if globals.json {

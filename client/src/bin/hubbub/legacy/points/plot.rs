@@ -3,7 +3,7 @@
 //! Shows the fraction of clients served over a logarithmic time axis. The SVG is self-contained and
 //! supports light and dark color schemes.
 
-use super::outcome::{Report, ServerResult};
+use super::report::{Report, ServerResult};
 use crate::units::{format_count, format_latency};
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -148,9 +148,9 @@ fn escape_xml(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::outcome::tests::example;
+    use super::super::report::tests::example;
     use super::*;
-    use crate::bench::report::Latencies;
+    use crate::commands::bench::report::Latencies;
 
     #[test]
     fn each_line_ends_at_served_fraction() {

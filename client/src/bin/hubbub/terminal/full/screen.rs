@@ -4,7 +4,7 @@
 //! even after a signal or panic.
 
 use super::app::App;
-use super::safe::sanitize_line;
+use super::text::sanitize::sanitize_line;
 use super::view;
 use crossterm::clipboard::CopyToClipboard;
 use crossterm::event::{

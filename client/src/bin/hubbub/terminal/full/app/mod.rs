@@ -3,26 +3,26 @@
 //! Its inputs are terminal events, hub events, query results and the current time. Its outputs are
 //! [`Effect`]s for the event loop to perform. All times are Unix milliseconds.
 
-mod arrivals;
-mod asking;
-mod completing;
-mod lines;
-mod list;
-mod press;
+mod incoming;
+mod queries;
+mod search;
+mod commands;
+mod conversations;
+mod input;
 #[cfg(test)]
 pub mod tests;
 
-use super::completion::CompletionMenu;
+use super::input::completion::CompletionMenu;
 use super::config::Config;
-use super::conversation::{Conversation, ConversationKind};
-use super::keys::{Keymap, KeyAction};
-use super::lay::{local_clock, LayoutOptions};
-use super::picker::Picker;
-use super::place::ScrollPosition;
-use super::theme::Theme;
-use crate::terminal::line::Target;
-pub use asking::{QueryResult, NameCache, Query};
-pub use lines::LineResult;
+use super::model::conversation::{Conversation, ConversationKind};
+use super::input::keys::{Keymap, KeyAction};
+use super::view::layout::{local_clock, LayoutOptions};
+use super::input::picker::Picker;
+use super::model::scroll_position::ScrollPosition;
+use super::config::theme::Theme;
+use crate::terminal::parser::Target;
+pub use queries::{QueryResult, NameCache, Query};
+pub use commands::LineResult;
 use ratatui::layout::Rect;
 
 /// Capacity of the input history.
@@ -197,7 +197,7 @@ pub struct App {
     last_channel_index: usize,
     focused: bool,
     mouse_released: bool,
-    poll_times: asking::PollTimes,
+    poll_times: queries::PollTimes,
     effects: Vec<Effect>,
 }
 
@@ -241,7 +241,7 @@ impl App {
             last_channel_index: 0,
             focused: true,
             mouse_released: false,
-            poll_times: asking::PollTimes::default(),
+            poll_times: queries::PollTimes::default(),
             effects: Vec::new(),
         }
     }

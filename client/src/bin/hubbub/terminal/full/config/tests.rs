@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::terminal::full::keys::KeyAction;
+use crate::terminal::full::input::keys::KeyAction;
 use crate::terminal::tests::check_guide_section;
 use proptest::prelude::*;
 

@@ -2,7 +2,7 @@
 //! errors.
 
 use super::{ConfigError, Value};
-use crate::terminal::full::keys::Keymap;
+use crate::terminal::full::input::keys::Keymap;
 use chrono::format::{Item, StrftimeItems};
 use chrono::NaiveDate;
 use hubbub_shared::duration;

@@ -1,9 +1,9 @@
 //! The title bar and the message pane.
 
 use super::super::app::{App, Mode};
-use super::super::conversation::{Conversation, ConversationKind};
-use super::super::lay::{draw_segments, fit, rule, Row};
-use super::super::safe::{sanitize_line, width};
+use crate::terminal::full::model::conversation::{Conversation, ConversationKind};
+use super::layout::{draw_segments, fit, rule, Row};
+use crate::terminal::full::text::sanitize::{sanitize_line, width};
 use ratatui::buffer::Buffer;
 use ratatui::layout::Rect;
 use ratatui::style::Modifier;

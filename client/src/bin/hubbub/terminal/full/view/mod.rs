@@ -1,14 +1,15 @@
 //! Renders the application state, with one submodule per region of the screen.
 
-mod bottom;
+pub(crate) mod layout;
+mod footer;
 mod messages;
 mod popup;
-mod sides;
+mod sidebars;
 #[cfg(test)]
 mod tests;
 
 use super::app::{App, Mode, FrameLayout};
-use super::conversation::ConversationKind;
+use super::model::conversation::ConversationKind;
 use ratatui::layout::Rect;
 use ratatui::Frame;
 
@@ -40,7 +41,7 @@ fn split_panes(app: &App, area: Rect) -> Panes {
     let list = if app.show_list && !is_copying && area.width >= LIST_MIN_SCREEN_WIDTH { LIST_WIDTH } else { 0 };
     let members = if app.show_members && !is_copying && is_channel && area.width >= MEMBERS_MIN_SCREEN_WIDTH { MEMBERS_WIDTH } else { 0 };
 
-    let draft_width = usize::from(area.width).saturating_sub(bottom::PROMPT_WIDTH);
+    let draft_width = usize::from(area.width).saturating_sub(footer::PROMPT_WIDTH);
     let max_rows = usize::from((area.height / 3).clamp(1, MAX_DRAFT_ROWS));
     let draft = u16::try_from(app.active().draft.height(draft_width, max_rows)).unwrap_or(1);
     // The title bar and status line take one row each, and the messages get the rest.
@@ -73,11 +74,11 @@ pub fn draw(app: &mut App, frame: &mut Frame<'_>) -> FrameLayout {
     buffer.set_style(area, app.theme.text);
     let mut layout = FrameLayout { messages: panes.messages, ..FrameLayout::default() };
     messages::draw_title(app, buffer, panes.topic);
-    layout.list_rows = sides::draw_conversations(app, buffer, panes.list);
-    sides::draw_members(app, buffer, panes.members);
+    layout.list_rows = sidebars::draw_conversations(app, buffer, panes.list);
+    sidebars::draw_members(app, buffer, panes.members);
     layout.row_entries = messages::draw_messages(app, buffer, panes.messages);
-    bottom::draw_status(app, buffer, panes.status);
-    let cursor = bottom::draw_input(app, buffer, panes.draft);
+    footer::draw_status(app, buffer, panes.status);
+    let cursor = footer::draw_input(app, buffer, panes.draft);
 
     let cursor = popup::draw(app, buffer, area, panes.status.y).or(cursor);
     if let Some(cursor) = cursor.filter(|position| area.contains(*position)) {

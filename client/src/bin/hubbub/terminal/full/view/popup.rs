@@ -1,12 +1,12 @@
 //! Popups: the completion menu, pickers, key help and send confirmation.
 
 use super::super::app::{App, SendConfirmation, Mode};
-use super::super::completion::Candidate;
-use super::super::keys::KeyContext;
-use super::super::lay::{draw_segments, fit, Segment};
-use super::super::picker::Picker;
-use super::super::safe::{truncate, sanitize_line, width};
-use super::super::wrap::wrap;
+use crate::terminal::full::input::completion::Candidate;
+use crate::terminal::full::input::keys::KeyContext;
+use super::layout::{draw_segments, fit, Segment};
+use crate::terminal::full::input::picker::Picker;
+use crate::terminal::full::text::sanitize::{truncate, sanitize_line, width};
+use crate::terminal::full::text::wrap::wrap;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Position, Rect};
 use ratatui::style::{Modifier, Style};

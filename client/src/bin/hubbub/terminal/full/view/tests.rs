@@ -4,7 +4,7 @@
 
 use super::super::app::tests::{new_app, receive, join, receive_notification, press, type_text};
 use super::super::app::{QueryResult, App};
-use super::super::conversation::Member;
+use crate::terminal::full::model::conversation::Member;
 use super::draw;
 use crate::terminal::inbox::Incoming;
 use hubbub_client::{Event, Gap};

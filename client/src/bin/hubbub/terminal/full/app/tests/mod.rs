@@ -3,17 +3,17 @@
 
 #![allow(clippy::unwrap_used)]
 
-mod persons;
+mod direct;
 mod typing;
 
 use super::super::config::{parse, Config};
-use super::super::conversation::ConversationKind;
-use super::super::entry::EntryKind;
-use super::super::keys::parse_key;
-use super::super::theme::Theme;
+use crate::terminal::full::model::conversation::ConversationKind;
+use crate::terminal::full::model::entry::EntryKind;
+use crate::terminal::full::input::keys::parse_key;
+use crate::terminal::full::config::theme::Theme;
 use super::{QueryResult, App, LineResult, Effect, Identity, Mode, Query};
 use crate::terminal::inbox::Incoming;
-use crate::terminal::line::Target;
+use crate::terminal::parser::Target;
 use chrono::DateTime;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 use hubbub_client::{Event, Gap};
@@ -27,7 +27,7 @@ pub const NOON: i64 = 1_777_550_400_000;
 /// Creates an app for user `bob` on server `alpha`, with a 60 × 10 message pane.
 pub fn new_app(config: &str) -> App {
     let config: Config = parse(config).unwrap();
-    let theme = Theme::new(super::super::theme::ThemeChoice::None, |_| None);
+    let theme = Theme::new(crate::terminal::full::config::theme::ThemeChoice::None, |_| None);
     let identity = Identity { name: "bob".into(), server: "alpha".into(), origin: "alpha-0000aa".into(), account: None };
     let mut app = App::new(config, theme, identity, NOON);
     app.clock = |timestamp| DateTime::from_timestamp_millis(timestamp).unwrap().naive_utc();
@@ -333,7 +333,7 @@ fn idle_sets_away_and_input_restores_welcome() {
     assert_eq!(app.take_effects(), [Effect::Query(Query::SetWelcome("hi, I am bob".into()))]);
     assert!(app.away.is_none());
     // The user returns before the hub has replied.
-    app.run_local(crate::terminal::local::LocalOp::Away, "at lunch");
+    app.run_local(crate::terminal::local_commands::LocalOp::Away, "at lunch");
     type_text(&mut app, "x");
     app.take_effects();
     app.handle_query_result(QueryResult::AwaySet { text: "at lunch".into(), previous_welcome: "hi, I am bob".into() });

@@ -199,7 +199,7 @@ fn expand_key_toggles_json_folding() {
     receive(&mut app, "ops", "eve", json!({"state": "failed", "steps": [1, 2]}));
     let rows = |app: &App| {
         let rows = app.active().scroll.visible_rows(&app.active().scrollback, &app.layout_options(60), 10);
-        let text = |r: &crate::terminal::full::lay::Row| {
+        let text = |r: &crate::terminal::full::view::layout::Row| {
             r.segments.iter().map(|(t, _)| t.as_str()).collect::<String>()
         };
         rows.iter()
@@ -252,7 +252,7 @@ fn copy_mode_anchors_view_and_restores_mouse_capture() {
 
 #[test]
 fn local_commands_update_state() {
-    use crate::terminal::local::LocalOp;
+    use crate::terminal::local_commands::LocalOp;
     let mut app = app_in_ops();
     receive(&mut app, "ops", "eve", json!("a needle"));
     app.run_local(LocalOp::Go, "#DEV");

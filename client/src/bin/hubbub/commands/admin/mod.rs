@@ -1,0 +1,7 @@
+//! Subcommands for operators and admins.
+
+pub(crate) mod accounts;
+pub(crate) mod drain;
+pub(crate) mod mqtt;
+pub(crate) mod access;
+

@@ -1,0 +1,13 @@
+//! Subcommands that publish, subscribe and serve requests.
+
+pub(crate) mod exec;
+pub(crate) mod connection;
+pub(crate) mod direct;
+pub(crate) mod publish;
+pub(crate) mod checkpoint;
+pub(crate) mod schedules;
+pub(crate) mod serve;
+pub(crate) mod subscribe;
+pub(crate) mod template;
+pub(crate) mod transfer;
+

@@ -1,0 +1,112 @@
+//! Credentials saved by `hubbub login`: an account and a token per server, in an owner-only file in
+//! the configuration directory.
+
+use crate::connect::config_dir;
+use crate::exit::Failure;
+use crate::private_file::{open_private, create_private_dir, replace_synced};
+use rustix::fs::{flock, FlockOperation};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+const LOGINS_FILE: &str = "logins.json";
+/// The file that holds the address last passed to `hubbub login`.
+const DEFAULT_SERVER_FILE: &str = "default_server";
+
+/// The credentials for one server. Does not implement `Debug`, to keep the token out of logs.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SavedLogin {
+    pub account: String,
+    pub token: String,
+    /// Whether the token came from a password login, and therefore has all of the account's
+    /// permissions.
+    #[serde(default)]
+    pub from_password: bool,
+}
+
+/// Saved logins by server address.
+type Logins = BTreeMap<String, SavedLogin>;
+
+/// Returns the first login saved for any of the comma-separated `servers`.
+pub fn find(servers: &str) -> Result<Option<SavedLogin>, Failure> {
+    let Some(dir) = config_dir() else { return Ok(None) };
+    let logins = read(&dir).map_err(|error| file_error("read", &dir, &error))?;
+    Ok(servers.split(',').find_map(|server| logins.get(server)).cloned())
+}
+
+/// Saves `login` for the comma-separated `servers`, or removes their logins if it is `None`.
+pub fn save(servers: &str, login: Option<&SavedLogin>) -> Result<(), Failure> {
+    let missing = || Failure::usage("cannot save the login: neither XDG_CONFIG_HOME nor HOME is set");
+    let dir = config_dir().ok_or_else(missing)?;
+    update(&dir, servers, login).map_err(|error| file_error("write", &dir, &error))
+}
+
+/// Returns the default server set by `hubbub login SERVER`, if any.
+pub fn default_server() -> Option<String> {
+    let text = std::fs::read_to_string(config_dir()?.join(DEFAULT_SERVER_FILE)).ok()?;
+    Some(text.trim().to_owned()).filter(|server| !server.is_empty())
+}
+
+/// Sets or clears the default server. The configuration directory must exist, as it does after
+/// [`save`].
+pub fn set_default_server(server: Option<&str>) -> Result<(), Failure> {
+    let Some(path) = config_dir().map(|dir| dir.join(DEFAULT_SERVER_FILE)) else { return Ok(()) };
+    let result = match server {
+        Some(server) => replace_synced(&path, format!("{server}\n").as_bytes()),
+        None => std::fs::remove_file(&path),
+    };
+    result.map_err(|error| Failure::usage(format!("cannot write {}: {error}", path.display())))
+}
+
+fn file_error(action: &str, dir: &Path, error: &io::Error) -> Failure {
+    Failure::usage(format!("cannot {action} the saved logins in {}: {error}", dir.join(LOGINS_FILE).display()))
+}
+
+fn read(dir: &Path) -> io::Result<Logins> {
+    match std::fs::read(dir.join(LOGINS_FILE)) {
+        Ok(text) => Ok(serde_json::from_slice(&text)?),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Logins::new()),
+        Err(error) => Err(error),
+    }
+}
+
+fn update(dir: &Path, servers: &str, login: Option<&SavedLogin>) -> io::Result<()> {
+    create_private_dir(dir)?;
+    // The lock prevents concurrent updates from overwriting each other.
+    let lock = open_private(&dir.join("logins.lock"))?;
+    flock(&lock, FlockOperation::LockExclusive)?;
+
+    let mut logins = read(dir)?;
+    for server in servers.split(',') {
+        if let Some(login) = login {
+            logins.insert(server.to_owned(), login.clone());
+        } else {
+            logins.remove(server);
+        }
+    }
+    replace_synced(&dir.join(LOGINS_FILE), &serde_json::to_vec_pretty(&logins)?)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn logins_are_saved_per_server_in_private_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().join("hubbub");
+        assert!(read(&dir).unwrap().is_empty());
+        let ann = SavedLogin { account: "ann".into(), token: "tk_1".into(), from_password: true };
+        update(&dir, "a:1,b:1", Some(&ann)).unwrap();
+        update(&dir, "c:1", Some(&ann)).unwrap();
+        update(&dir, "a:1", None).unwrap();
+        assert_eq!(read(&dir).unwrap().keys().collect::<Vec<_>>(), ["b:1", "c:1"]);
+        let mode = std::fs::metadata(dir.join(LOGINS_FILE)).unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, 0o600);
+        std::fs::write(dir.join(LOGINS_FILE), "{").unwrap();
+        assert!(update(&dir, "a:1", None).is_err(), "a corrupt file is not overwritten");
+    }
+}

@@ -1,0 +1,228 @@
+//! The load generator, which runs many concurrent clients on one thread and classifies their
+//! results.
+
+use super::response::fetch_points;
+use crate::commands::bench::report::Latencies;
+use crate::legacy::connection::{RequestError, CLOSED_MESSAGE};
+use futures::stream::{FuturesUnordered, StreamExt};
+use std::cell::Cell;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+/// Why a client was not served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailureKind {
+    Refused,
+    Reset,
+    /// The connection was closed before any data arrived, which is how a server at its limit
+    /// behaves.
+    Closed,
+    TimedOut,
+    WrongBytes,
+    /// Any other error, such as port exhaustion or an unreachable network.
+    Other,
+}
+
+pub const FAILURE_KIND_COUNT: usize = 6;
+
+/// Each failure kind with its table heading and its JSON key.
+pub const FAILURE_KINDS: [(FailureKind, &str, &str); FAILURE_KIND_COUNT] = [
+    (FailureKind::Refused, "REFUSED", "refused"),
+    (FailureKind::Reset, "RESET", "reset"),
+    (FailureKind::Closed, "CLOSED", "closed"),
+    (FailureKind::TimedOut, "TIMED OUT", "timed_out"),
+    (FailureKind::WrongBytes, "WRONG BYTES", "wrong_bytes"),
+    (FailureKind::Other, "OTHER", "other"),
+];
+
+/// The result of a load test against one server.
+#[derive(Debug)]
+pub struct LoadResult {
+    pub clients: u64,
+    /// The time from connecting to the end of the response, for each served client.
+    pub latencies: Latencies,
+    /// Failure counts, in the order of [`FAILURE_KINDS`].
+    pub failed: [u64; FAILURE_KIND_COUNT],
+    /// The message of the first failure.
+    pub first_failure: Option<String>,
+    /// The peak number of clients that were connecting or connected.
+    pub peak_concurrency: u64,
+    pub elapsed: Duration,
+}
+
+impl LoadResult {
+    fn new(clients: u64) -> Self {
+        LoadResult {
+            clients,
+            latencies: Latencies::new(),
+            failed: [0; FAILURE_KIND_COUNT],
+            first_failure: None,
+            peak_concurrency: 0,
+            elapsed: Duration::ZERO,
+        }
+    }
+
+    /// Returns the number of clients that were served.
+    pub fn served(&self) -> u64 {
+        self.latencies.count()
+    }
+
+    /// Returns the number of clients that failed with `kind`.
+    pub fn failure_count(&self, kind: FailureKind) -> u64 {
+        FAILURE_KINDS.iter().zip(self.failed).find(|((candidate, ..), _)| *candidate == kind).map_or(0, |(_, count)| count)
+    }
+
+    fn record_failure(&mut self, error: RequestError) {
+        let kind = classify(&error);
+        for ((candidate, ..), count) in FAILURE_KINDS.iter().zip(&mut self.failed) {
+            if *candidate == kind {
+                *count += 1;
+            }
+        }
+        self.first_failure.get_or_insert_with(|| match error {
+            RequestError::Io(error) => error.to_string(),
+            RequestError::Timeout(timeout) => format!("no response within {}", humantime::format_duration(timeout)),
+            RequestError::Closed => CLOSED_MESSAGE.to_owned(),
+            RequestError::Truncated(message) | RequestError::Protocol(message) => message,
+        });
+    }
+}
+
+fn classify(error: &RequestError) -> FailureKind {
+    match error {
+        RequestError::Timeout(_) => FailureKind::TimedOut,
+        RequestError::Closed => FailureKind::Closed,
+        RequestError::Truncated(_) | RequestError::Protocol(_) => FailureKind::WrongBytes,
+        RequestError::Io(error) => match error.kind() {
+            io::ErrorKind::ConnectionRefused => FailureKind::Refused,
+            io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted | io::ErrorKind::BrokenPipe => {
+                FailureKind::Reset
+            }
+            // The kernel's connect timeout expired.
+            io::ErrorKind::TimedOut => FailureKind::TimedOut,
+            _ => FailureKind::Other,
+        },
+    }
+}
+
+/// Counts a client as in flight until dropped.
+struct InFlightGuard<'a>(&'a Cell<u64>);
+
+impl<'a> InFlightGuard<'a> {
+    fn new(in_flight: &'a Cell<u64>, peak: &Cell<u64>) -> Self {
+        in_flight.set(in_flight.get() + 1);
+        peak.set(peak.get().max(in_flight.get()));
+        InFlightGuard(in_flight)
+    }
+}
+
+impl Drop for InFlightGuard<'_> {
+    fn drop(&mut self) {
+        self.0.set(self.0.get() - 1);
+    }
+}
+
+/// Runs `clients` clients, at most `concurrency` at a time, and increments `completed` as each one
+/// finishes.
+pub async fn run_load(
+    addr: SocketAddr,
+    clients: u64,
+    concurrency: u64,
+    timeout: Duration,
+    completed: &AtomicU64,
+) -> LoadResult {
+    let (in_flight, peak) = (Cell::new(0), Cell::new(0));
+    let client = || async {
+        let start = Instant::now();
+        let _guard = InFlightGuard::new(&in_flight, &peak);
+        fetch_points(addr, timeout).await.map(|_| start.elapsed())
+    };
+
+    let mut result = LoadResult::new(clients);
+    let start = Instant::now();
+    let mut running: FuturesUnordered<_> = (0..concurrency.min(clients)).map(|_| client()).collect();
+    let mut remaining = clients - running.len() as u64;
+    while let Some(finished) = running.next().await {
+        match finished {
+            Ok(latency) => result.latencies.record(latency),
+            Err(error) => result.record_failure(error),
+        }
+        completed.fetch_add(1, Ordering::Relaxed);
+        if remaining > 0 {
+            remaining -= 1;
+            running.push(client());
+        }
+    }
+
+    result.elapsed = start.elapsed();
+    result.peak_concurrency = peak.get();
+    result
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hubbub_shared::legacy::points::encode_response;
+    use rustix::net::{bind, getsockname, socket, AddressFamily, SocketType};
+    use std::io::Write;
+    use std::net::{TcpListener, TcpStream};
+
+    /// Spawns a server that calls `serve` for each client in turn.
+    fn spawn_server(serve: impl Fn(TcpStream) + Send + 'static) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let addr = listener.local_addr().expect("an address");
+        std::thread::spawn(move || listener.incoming().flatten().for_each(serve));
+        addr
+    }
+
+    fn run_test(addr: SocketAddr, clients: u64, concurrency: u64, timeout: Duration) -> LoadResult {
+        async_io::block_on(run_load(addr, clients, concurrency, timeout, &AtomicU64::new(0)))
+    }
+
+    const TIMEOUT: Duration = Duration::from_secs(20);
+
+    #[test]
+    fn concurrency_limit_is_respected() {
+        let addr = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])).expect("the client is connected"));
+        let result = run_test(addr, 50, 7, TIMEOUT);
+        assert_eq!((result.served(), result.failed), (50, [0; FAILURE_KIND_COUNT]));
+        assert!((1..=7).contains(&result.peak_concurrency), "{}", result.peak_concurrency);
+        assert!(result.latencies.max() <= result.elapsed && result.first_failure.is_none());
+    }
+
+    #[test]
+    fn requested_concurrency_is_reached() {
+        let addr = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])).expect("the client is connected"));
+        let result = run_test(addr, 60, 50, TIMEOUT);
+        assert_eq!((result.served(), result.peak_concurrency), (60, 50));
+    }
+
+    #[test]
+    fn failures_are_classified() {
+        // Bind without listening, so that connections are refused and no other process can take the
+        // port.
+        let reserved = socket(AddressFamily::INET, SocketType::STREAM, None).expect("a socket");
+        bind(&reserved, &SocketAddr::from(([127, 0, 0, 1], 0))).expect("a free port");
+        let closed = getsockname(&reserved).ok().and_then(|addr| addr.try_into().ok()).expect("an address");
+        let refused = run_test(closed, 3, 3, TIMEOUT);
+        assert_eq!((refused.served(), refused.failure_count(FailureKind::Refused)), (0, 3));
+        let truncated = spawn_server(|mut client| client.write_all(&encode_response(&[7; 16])[..80]).expect("the client is connected"));
+        let truncated = run_test(truncated, 2, 2, TIMEOUT);
+        assert_eq!(truncated.failure_count(FailureKind::WrongBytes), 2);
+        assert_eq!(truncated.first_failure.as_deref(), Some("connection closed after 80 of 81 bytes"));
+        let full = run_test(spawn_server(drop), 2, 2, TIMEOUT);
+        assert_eq!(full.failure_count(FailureKind::Closed), 2);
+        assert_eq!(full.first_failure.as_deref(), Some("connection closed before any data was received"));
+        let connections = std::sync::Mutex::new(Vec::new());
+        let unresponsive = spawn_server(move |client| connections.lock().expect("no panic").push(client));
+        let unresponsive = run_test(unresponsive, 2, 1, Duration::from_millis(50));
+        assert_eq!((unresponsive.failure_count(FailureKind::TimedOut), unresponsive.peak_concurrency), (2, 1));
+        let reset = spawn_server(|client| {
+            // With a zero linger time, closing sends a reset.
+            rustix::net::sockopt::set_socket_linger(&client, Some(Duration::ZERO)).expect("SO_LINGER is supported");
+        });
+        assert_eq!(run_test(reset, 2, 2, TIMEOUT).failure_count(FailureKind::Reset), 2);
+    }
+}

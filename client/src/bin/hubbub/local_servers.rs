@@ -1,0 +1,247 @@
+//! Discovery of the servers that the current user runs on this machine, through the runtime
+//! directory.
+
+use hubbub_shared::run_file::{default_runtime_dir, RunFile, MAX_RUN_FILE_BYTES, MAX_RUN_FILES, RUN_FILE_SUFFIX, SERVICE_DATA_DIR};
+use rustix::fs::{flock, FlockOperation, Mode, OFlags};
+use rustix::io::Errno;
+use rustix::process::geteuid;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// Returns the default runtime directory.
+pub fn runtime_dir() -> PathBuf {
+    let user = geteuid().as_raw();
+    let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
+    // After `su`, the variable may point to another user's directory, which must be ignored.
+    let is_owned = |path: &PathBuf| {
+        path.is_absolute() && fs::metadata(path).is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == user)
+    };
+    default_runtime_dir(runtime.filter(is_owned).as_deref(), &std::env::temp_dir(), user)
+}
+
+/// The maximum number of bytes read from a pid file. A process ID has at most ten digits.
+const MAX_PID_FILE_BYTES: u64 = 64;
+
+/// The default name of the pid file in a server's data directory. Must match the server.
+const PID_FILE: &str = "hubbubd.pid";
+
+/// Returns the data directory of the server at the other end of a connection, or `None` unless this
+/// user runs it on this machine. `addrs` holds the local and the peer address.
+///
+/// The process is identified through the kernel, because any program could bind the port and
+/// impersonate a server.
+pub fn data_dir_of_peer(
+    runtime_dir: &Path,
+    default_dir: Option<PathBuf>,
+    addrs: (SocketAddr, SocketAddr),
+) -> Option<PathBuf> {
+    let socket = peer_socket(addrs)?;
+    let registered = run_files(runtime_dir).into_iter().map(|run| (run.data_dir, run.pid_file));
+    // A server started by a service manager may use a different runtime directory.
+    let default_dirs = default_dir.into_iter().chain([SERVICE_DATA_DIR.into()]);
+    let mut servers = registered.chain(default_dirs.map(|dir| (dir.clone(), dir.join(PID_FILE))));
+    servers
+        .find(|(_, pid_file)| LiveServer::from_pid_file(pid_file).is_some_and(|server| server.owns_socket(&socket)))
+        .map(|(dir, _)| dir)
+}
+
+/// Returns the peer socket of a local connection, as named by the links in `/proc/PID/fd`. Works
+/// only on Linux.
+fn peer_socket((local, peer): (SocketAddr, SocketAddr)) -> Option<String> {
+    // A server that listens on [::] sees IPv4 clients at mapped IPv6 addresses.
+    let canonical = |addr: SocketAddr| SocketAddr::new(addr.ip().to_canonical(), addr.port());
+    let expected = Some((canonical(peer), canonical(local)));
+    ["/proc/net/tcp", "/proc/net/tcp6"].iter().find_map(|table| {
+        let table = fs::read_to_string(table).ok()?;
+        let mut rows = table.lines().map(|row| row.split_ascii_whitespace().collect::<Vec<_>>());
+        let row = rows.find(|row| match row[..] {
+            [_, local, remote, ..] => parse_proc_addr(local).zip(parse_proc_addr(remote)) == expected,
+            _ => false,
+        })?;
+        Some(format!("socket:[{}]", row.get(9)?))
+    })
+}
+
+/// Parses an address in `/proc/net/tcp`: 32-bit words in native byte order followed by the port,
+/// all in hexadecimal.
+fn parse_proc_addr(text: &str) -> Option<SocketAddr> {
+    let (ip, port) = text.split_once(':')?;
+    let word = |offset: usize| Some(u32::from_str_radix(ip.get(offset..offset + 8)?, 16).ok()?.to_ne_bytes());
+    let ip = match ip.len() {
+        8 => IpAddr::from(word(0)?),
+        _ => {
+            let bytes = [word(0)?, word(8)?, word(16)?, word(24)?].concat();
+            IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical()
+        }
+    };
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
+}
+
+/// Reads the run files in `runtime_dir`. They may be stale: check with
+/// [`LiveServer::from_run_file`].
+pub fn run_files(runtime_dir: &Path) -> Vec<RunFile> {
+    // If other users could write to the directory, they could make this client read arbitrary
+    // files.
+    let is_private = |metadata: fs::Metadata| {
+        metadata.is_dir() && metadata.uid() == geteuid().as_raw() && metadata.mode() & 0o022 == 0
+    };
+    if !fs::symlink_metadata(runtime_dir).is_ok_and(is_private) {
+        return Vec::new();
+    }
+
+    let Ok(entries) = fs::read_dir(runtime_dir) else { return Vec::new() };
+    let entries = entries.take(MAX_RUN_FILES).filter_map(Result::ok);
+    let read_entry =
+        |entry: fs::DirEntry| read_run_file(&entry.path(), entry.file_name().to_str()?.strip_suffix(RUN_FILE_SUFFIX)?);
+    entries.filter_map(read_entry).collect()
+}
+
+/// A server that was running when checked, as proven by the lock on its pid file. The kernel
+/// releases the lock when the process exits.
+pub struct LiveServer {
+    pid: u32,
+    pid_file: File,
+}
+
+impl LiveServer {
+    /// Returns the server described by `run`, if its process is still running.
+    pub fn from_run_file(run: &RunFile) -> Option<LiveServer> {
+        LiveServer::from_pid_file(&run.pid_file).filter(|server| server.pid == run.ready.pid)
+    }
+
+    /// Returns the server that holds the lock on the pid file at `path`, if any.
+    fn from_pid_file(path: &Path) -> Option<LiveServer> {
+        let mut pid_file = File::open(path).ok()?;
+        match flock(&pid_file, FlockOperation::NonBlockingLockShared) {
+            Err(Errno::WOULDBLOCK) => {}
+            // The file is unlocked, or its state cannot be determined.
+            _ => return None,
+        }
+        let mut text = String::new();
+        (&mut pid_file).take(MAX_PID_FILE_BYTES).read_to_string(&mut text).ok()?;
+        Some(LiveServer { pid: text.trim_ascii().parse().ok()?, pid_file })
+    }
+
+    /// Returns `true` if the process has `socket` open.
+    fn owns_socket(&self, socket: &str) -> bool {
+        let Ok(files) = fs::read_dir(format!("/proc/{}/fd", self.pid)) else { return false };
+        files
+            .flatten()
+            .any(|file| fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == socket))
+    }
+
+    /// Blocks until the process exits.
+    pub fn wait_for_exit(self) -> io::Result<()> {
+        loop {
+            match flock(&self.pid_file, FlockOperation::LockShared) {
+                Err(Errno::INTR) => {}
+                result => return Ok(result?),
+            }
+        }
+    }
+}
+
+fn read_run_file(path: &Path, id: &str) -> Option<RunFile> {
+    let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
+    let metadata = file.metadata().ok()?;
+    if !metadata.is_file() || metadata.uid() != geteuid().as_raw() {
+        return None;
+    }
+    let mut content = Vec::new();
+    file.take(MAX_RUN_FILE_BYTES as u64 + 1).read_to_end(&mut content).ok()?;
+    RunFile::parse(id, &content).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use std::net::{TcpListener, TcpStream};
+    use std::os::unix::fs::PermissionsExt;
+
+    /// Writes a run file and its pid file, and returns the locked pid file.
+    fn register(dir: &Path, id: &str, pid: u32, data_dir: &str) -> File {
+        let pid_file = dir.join(format!("{id}.pid"));
+        fs::write(&pid_file, format!("{pid}\n")).unwrap();
+        let content = format!(
+            "{{\"id\":\"{id}\",\"cluster\":\"hubbub\",\"pid\":{pid},\"name\":\"alpha\",\"origin\":\"alpha-1\",\
+             \"client_addr\":\"127.0.0.1:7411\",\"peer_addr\":null,\"doors\":{{}},\
+             \"data_dir\":\"{data_dir}\",\"pid_file\":\"{}\"}}",
+            pid_file.display()
+        );
+        fs::write(dir.join(format!("{id}.json")), content).unwrap();
+        let lock = File::open(pid_file).unwrap();
+        flock(&lock, FlockOperation::LockExclusive).unwrap();
+        lock
+    }
+
+    #[test]
+    fn data_dir_is_found_by_peer_process() {
+        let dir = tempfile::tempdir().unwrap();
+        let pid = std::process::id();
+        let _others = [register(dir.path(), "1", 1, "/other"), register(dir.path(), "2", pid, "relative")];
+        fs::write(dir.path().join("4.json"), "not JSON").unwrap();
+        for listen in ["127.0.0.1:0", "[::1]:0", "[::]:0"] {
+            if listen.starts_with('[') && hubbub_testkit::prerequisite::ipv6().is_none() {
+                return;
+            }
+            let listener = TcpListener::bind(listen).unwrap();
+            let port = listener.local_addr().unwrap().port();
+            let host = if listen == "[::1]:0" { "::1" } else { "127.0.0.1" };
+            let client = TcpStream::connect((host, port)).unwrap();
+            let accepted = listener.accept().unwrap();
+            let addrs = (client.local_addr().unwrap(), client.peer_addr().unwrap());
+            let lookup = || data_dir_of_peer(dir.path(), None, addrs);
+            assert_eq!(lookup(), None, "another process is registered");
+            let lock = register(dir.path(), "3", pid, "/own");
+            assert_eq!(lookup(), Some("/own".into()), "{listen}");
+            assert_eq!(data_dir_of_peer(&dir.path().join("absent"), None, addrs), None);
+            fs::rename(dir.path().join("3.pid"), dir.path().join(PID_FILE)).unwrap();
+            let default_dir = Some(dir.path().to_owned());
+            assert_eq!(data_dir_of_peer(&dir.path().join("absent"), default_dir.clone(), addrs), default_dir);
+            lock.unlock().unwrap();
+            assert_eq!(data_dir_of_peer(dir.path(), default_dir, addrs), None, "pid file is unlocked");
+            drop(accepted);
+        }
+    }
+
+    #[test]
+    fn world_writable_runtime_dir_is_ignored() {
+        let dir = tempfile::tempdir().unwrap();
+        let _lock = register(dir.path(), "1", 7, "/d");
+        std::os::unix::fs::symlink(dir.path().join("1.json"), dir.path().join("2.json")).unwrap();
+        assert_eq!(run_files(dir.path()).len(), 1, "links are ignored");
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
+        assert!(run_files(dir.path()).is_empty());
+    }
+
+    #[test]
+    fn pid_file_lock_proves_liveness() {
+        let dir = tempfile::tempdir().unwrap();
+        let pid_file = dir.path().join("hubbubd.pid");
+        let run = |pid| {
+            let content = format!(
+                "{{\"id\":\"1\",\"cluster\":\"hubbub\",\"pid\":{pid},\"name\":\"alpha\",\"origin\":\"alpha-1\",\
+                 \"client_addr\":\"127.0.0.1:7411\",\"peer_addr\":null,\"doors\":{{}},\
+                 \"data_dir\":\"/d\",\"pid_file\":\"{}\"}}",
+                pid_file.display()
+            );
+            RunFile::parse("1", content.as_bytes()).unwrap()
+        };
+        assert!(LiveServer::from_run_file(&run(7)).is_none(), "pid file is missing");
+        fs::write(&pid_file, "7\n").unwrap();
+        assert!(LiveServer::from_run_file(&run(7)).is_none(), "pid file is unlocked");
+        let lock = File::open(&pid_file).unwrap();
+        flock(&lock, FlockOperation::LockExclusive).unwrap();
+        assert!(LiveServer::from_run_file(&run(8)).is_none(), "pid does not match");
+        let server = LiveServer::from_run_file(&run(7)).unwrap();
+        let waiting = std::thread::spawn(move || server.wait_for_exit().unwrap());
+        drop(lock);
+        waiting.join().unwrap();
+        assert!(LiveServer::from_run_file(&run(7)).is_none());
+    }
+}

@@ -1,0 +1,102 @@
+//! Prompts for names, passwords and tokens.
+//!
+//! Secrets are never passed as arguments, which other users of the machine could read. If standard
+//! input is not a terminal, each prompt consumes one line of it.
+
+use crate::exit::{Exit, Failure};
+use hubbub_shared::protocol::limits::MIN_PASSWORD_BYTES;
+use rustix::io::Errno;
+use rustix::termios::{tcgetattr, tcsetattr, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
+use std::io::{self, IsTerminal, Stdin, Write};
+
+/// The byte that Ctrl-C produces (ETX).
+const INTERRUPT: u8 = 3;
+
+/// Prompts for a value with echo enabled.
+pub fn read_text(label: &str) -> Result<String, Failure> {
+    read(label, false)
+}
+
+/// Prompts for a value with echo disabled.
+pub fn read_secret(label: &str) -> Result<String, Failure> {
+    read(label, true)
+}
+
+/// Prompts for a new password, with confirmation on a terminal. `qualifier`, such as `for ann`, is
+/// appended to the prompt.
+pub fn read_new_password(qualifier: &str) -> Result<String, Failure> {
+    let qualifier = if qualifier.is_empty() { String::new() } else { format!(" {qualifier}") };
+    let password = read_secret(&format!("New password{qualifier} (at least {MIN_PASSWORD_BYTES} characters)"))?;
+    if !io::stdin().is_terminal() || read_secret("Retype new password")? == password {
+        return Ok(password);
+    }
+    Err(Failure::usage("passwords do not match; nothing was changed"))
+}
+
+fn read(label: &str, is_secret: bool) -> Result<String, Failure> {
+    let stdin = io::stdin();
+    let read_error = |error: io::Error| Failure::usage(format!("cannot read from standard input: {error}"));
+    let missing = || Failure::usage(format!("missing {}: unexpected end of standard input", label.to_lowercase()));
+
+    let mut line = Vec::new();
+    if stdin.is_terminal() {
+        let echo_guard = if is_secret { Some(EchoGuard::new(&stdin).map_err(read_error)?) } else { None };
+        eprint!("{label}: ");
+        let _ = io::stderr().flush();
+        read_terminal_line(&stdin, &mut line).map_err(read_error)?;
+        drop(echo_guard);
+    } else {
+        let mut text = String::new();
+        stdin.read_line(&mut text).map_err(read_error)?;
+        line = text.into_bytes();
+    }
+
+    if line.last() == Some(&INTERRUPT) {
+        eprintln!();
+        return Err(Failure::silent(Exit::Usage));
+    }
+    if line.is_empty() {
+        return Err(missing());
+    }
+    let line = String::from_utf8(line).map_err(|_| Failure::usage("input is not valid UTF-8"))?;
+    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Reads from a terminal in canonical mode until a newline, Ctrl-C or EOF.
+fn read_terminal_line(stdin: &Stdin, line: &mut Vec<u8>) -> io::Result<()> {
+    let mut buffer = [0; 1024];
+    while !matches!(line.last(), Some(b'\n' | &INTERRUPT)) {
+        match rustix::io::read(stdin, &mut buffer) {
+            Ok(0) => break,
+            Ok(count) => line.extend_from_slice(&buffer[..count]),
+            Err(Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
+}
+
+/// Disables terminal echo until dropped.
+struct EchoGuard<'a> {
+    stdin: &'a Stdin,
+    original: Termios,
+}
+
+impl<'a> EchoGuard<'a> {
+    fn new(stdin: &'a Stdin) -> io::Result<EchoGuard<'a>> {
+        let original = tcgetattr(stdin)?;
+        let mut modes = original.clone();
+        // Make Ctrl-C end the line instead of killing the process, which would leave echo disabled.
+        modes.local_modes.remove(LocalModes::ECHO | LocalModes::ISIG);
+        modes.local_modes.insert(LocalModes::ECHONL);
+        modes.special_codes[SpecialCodeIndex::VEOL] = INTERRUPT;
+        tcsetattr(stdin, OptionalActions::Now, &modes)?;
+        Ok(EchoGuard { stdin, original })
+    }
+}
+
+impl Drop for EchoGuard<'_> {
+    fn drop(&mut self) {
+        let _ = tcsetattr(self.stdin, OptionalActions::Now, &self.original);
+    }
+}

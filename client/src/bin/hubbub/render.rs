@@ -1,0 +1,312 @@
+//! Formatting of messages, events and replies for display. Text from other clients is escaped.
+
+use crate::output::{push_json, push_payload, OutputFormat};
+use crate::style::Style;
+use crate::table::{format_seconds, Align, Table};
+use crate::units;
+use hubbub_client::{Event, Gap, Message};
+use hubbub_shared::encoding::escape::{push_escaped, escape_text};
+use hubbub_shared::encoding::json;
+use hubbub_shared::encoding::text::quoted_list;
+use hubbub_shared::message::notification::Attachment;
+use hubbub_shared::protocol::reply::{ClientInfo, PublishedReply, ServerInfo};
+
+/// Formats a count with a singular or plural noun: `1 message`, `2 messages`.
+pub fn pluralize(n: u64, noun: &str) -> String {
+    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
+}
+
+/// Formats the confirmation of a publish.
+pub fn publish_confirmation(channel: &str, reply: &PublishedReply) -> String {
+    let receivers = pluralize(reply.subscribers, "subscriber");
+    format!("published to {}, {receivers} (seq {})\n", escape_text(channel), reply.seq)
+}
+
+/// Appends a channel message as one line.
+pub fn push_message(message: &Message, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
+    match format {
+        OutputFormat::Raw => push_payload(&message.data, format, out),
+        OutputFormat::Json => {
+            let mut object = Vec::new();
+            json::push_message(&message.to_ref(), &mut object);
+            push_json(&String::from_utf8_lossy(&object), out);
+        }
+        OutputFormat::Human => {
+            let channel = style.channel(&format!("[{}]", escape_text(&message.channel)));
+            let from = style.name(&format!("{}:", escape_text(&message.from)));
+            out.extend_from_slice(format!("{channel} {from} ").as_bytes());
+            let notification = message.notification();
+            let (start, end) = style.priority(notification.priority);
+            out.extend_from_slice(start.as_bytes());
+            if let Some(title) = notification.title {
+                push_escaped(&title, out);
+                out.extend_from_slice(b": ");
+            }
+            match binary_summary(message) {
+                Some(summary) => out.extend_from_slice(summary.as_bytes()),
+                None => push_payload(&message.data, format, out),
+            }
+            if let Some(file) = &notification.attachment {
+                push_escaped(&attachment(file, message), out);
+            }
+            out.extend_from_slice(end.as_bytes());
+        }
+    }
+    out.push(b'\n');
+}
+
+/// Returns the text that follows a message's payload for its attached file: the name and the URL, each after a space.
+pub fn attachment(file: &Attachment, message: &Message) -> String {
+    match json::parse_string(message.data.get()) {
+        // A file sent without text has its name as the payload.
+        Some(text) if text == file.name => format!(" {}", file.url),
+        _ => format!(" {} {}", file.name, file.url),
+    }
+}
+
+/// Returns the text that replaces a binary payload, such as `(binary, 900 kB)`, or `None` for any other payload.
+pub fn binary_summary(message: &Message) -> Option<String> {
+    if !message.headers.is_base64() {
+        return None;
+    }
+    let digits = json::parse_string(message.data.get())?.trim_end_matches('=').len();
+    Some(format!("(binary, {})", units::format_bytes(digits as u64 * 3 / 4)))
+}
+
+/// Formats an event as a line, or returns `None` if it is not displayed. Status events are prefixed
+/// with `* `.
+pub fn event(event: &Event, style: Style) -> Option<String> {
+    let status = |text: &str| Some(style.dim(&format!("* {}", escape_text(text))));
+    match event {
+        Event::Direct(direct) => {
+            let mut payload = Vec::new();
+            push_payload(&direct.data, OutputFormat::Human, &mut payload);
+            let payload = String::from_utf8_lossy(&payload);
+            Some(format!("{} {payload}", style.name(&format!("<{}>", escape_text(&direct.from)))))
+        }
+        Event::Notice(notice) => status(&notice.message),
+        Event::Rejected(error) => Some(style.error(&format!("error {}", escape_text(&error.to_string())))),
+        Event::Closing(closing) => status(&format!("closing: {}", closing.error)),
+        Event::Disconnected { reason } => status(&format!("disconnected: {reason}")),
+        Event::Reconnected { name, server, previous_server, .. } if server == previous_server => {
+            status(&format!("reconnected to {server} as {name}"))
+        }
+        Event::Reconnected { name, server, addr, .. } => {
+            status(&format!("connected to {server} at {addr} as {name}"))
+        }
+        Event::Lagged(n) => status(&format!("{} not shown", pluralize(*n, "event"))),
+        // The subscription reports gaps at the point where messages are missing.
+        Event::Gap(_) => None,
+        _ => None,
+    }
+}
+
+/// Formats an event without colors or the `* ` prefix.
+pub fn event_text(event: &Event) -> Option<String> {
+    let text = self::event(event, Style::PLAIN)?;
+    Some(text.strip_prefix("* ").unwrap_or(&text).to_owned())
+}
+
+/// Returns the notice code and text that represent an event in JSON output.
+pub fn event_as_notice(event: &Event) -> Option<(&str, String)> {
+    let code = match event {
+        Event::Notice(notice) => notice.code.as_str(),
+        Event::Direct(_) => "direct",
+        Event::Rejected(_) => "error",
+        Event::Closing(_) => "closing",
+        Event::Disconnected { .. } => "disconnected",
+        Event::Reconnected { .. } => "reconnected",
+        _ => "lost",
+    };
+    let text = event_text(event)?;
+    // The code is returned separately, so strip it from the text.
+    let bare = text.strip_prefix(&format!("{code}: ")).map(str::to_owned);
+    Some((code, bare.unwrap_or(text)))
+}
+
+/// Describes a gap in a subscription.
+pub fn gap(gap: &Gap) -> String {
+    let missed = pluralize(gap.missed, "message");
+    match gap.channel.as_str() {
+        ">" => format!("gap: {missed} missed"),
+        channel => format!("gap: {missed} missed in {channel}"),
+    }
+}
+
+/// Returns a warning that names the servers that did not respond, if any.
+pub fn missing_servers_warning(servers: &[String]) -> Option<String> {
+    (!servers.is_empty()).then(|| format!("no response from {}; the list is incomplete", servers.join(", ")))
+}
+
+/// Renders a table of servers. The connected server is marked with `*`.
+pub fn servers(servers: &[ServerInfo], style: Style) -> String {
+    let mut table = Table::new(&[
+        ("NAME", Align::Left),
+        ("STATE", Align::Left),
+        ("CLIENTS", Align::Right),
+        ("CHANNELS", Align::Right),
+        ("LOAD", Align::Right),
+        ("UP", Align::Right),
+        ("PID", Align::Right),
+        ("ADDRESS", Align::Left),
+        ("PEER ADDRESS", Align::Left),
+    ]);
+    for s in servers {
+        table.add_row([
+            format!("{}{}", s.name, if s.is_self { "*" } else { "" }),
+            s.state.clone(),
+            s.clients.to_string(),
+            s.channels.to_string(),
+            format!("{:.0}%", s.load * 100.0),
+            format_seconds(s.uptime_s),
+            s.pid.to_string(),
+            s.client_addr.clone(),
+            s.peer_addr.clone().unwrap_or_else(|| "-".to_owned()),
+        ]);
+    }
+    table.render(style)
+}
+
+/// Renders a table of clients, with additional columns if any of them has disconnected.
+pub fn clients(clients: &[ClientInfo], style: Style) -> String {
+    let any_closed = clients.iter().any(|c| c.closed_at.is_some());
+    let common_cells = |c: &ClientInfo| {
+        let name = format!("{}@{}", c.name, c.server);
+        let from =
+            std::net::SocketAddr::new(c.ip.parse().unwrap_or(std::net::Ipv4Addr::UNSPECIFIED.into()), c.port);
+        (name, from.to_string(), c.encoding.clone(), format_seconds(c.duration_s))
+    };
+
+    if any_closed {
+        let mut table = Table::new(&[
+            ("NAME", Align::Left),
+            ("ADDRESS", Align::Left),
+            ("ENCODING", Align::Left),
+            ("DURATION", Align::Right),
+            ("IN", Align::Right),
+            ("OUT", Align::Right),
+            ("CLOSED", Align::Left),
+        ]);
+        for c in clients {
+            let (name, from, encoding, duration) = common_cells(c);
+            let number = |n: Option<u64>| n.map(|n| n.to_string()).unwrap_or_default();
+            let closed = match (&c.closed_at, &c.reason) {
+                (Some(at), Some(reason)) => format!("{at} {reason}"),
+                _ => "open".to_owned(),
+            };
+            let (sent, received) = (number(c.messages_in), number(c.messages_out));
+            table.add_row([name, from, encoding, duration, sent, received, closed]);
+        }
+        return table.render(style);
+    }
+
+    let mut table = Table::new(&[
+        ("NAME", Align::Left),
+        ("ADDRESS", Align::Left),
+        ("ENCODING", Align::Left),
+        ("DURATION", Align::Right),
+        ("CHANNELS", Align::Left),
+    ]);
+    for c in clients {
+        let (name, from, encoding, duration) = common_cells(c);
+        table.add_row([name, from, encoding, duration, quoted_list(&c.channels)]);
+    }
+    table.render(style)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn render_message(format: OutputFormat) -> String {
+        let message: Message = serde_json::from_value(json!({
+            "channel": "ops", "from": "bob", "seq": 3, "origin": "a-1", "at": "T", "data": "x\u{1b}\ny",
+            "via": "*", "headers": {"k": "v"},
+        }))
+        .expect("a message");
+        let mut out = Vec::new();
+        push_message(&message, format, Style::PLAIN, &mut out);
+        String::from_utf8(out).expect("UTF-8")
+    }
+
+    #[test]
+    fn message_renders_in_each_format() {
+        assert_eq!(render_message(OutputFormat::Human), "[ops] bob: x\\x1b⏎y\n");
+        assert_eq!(render_message(OutputFormat::Raw), "x\u{1b}\ny\n");
+        assert_eq!(
+            render_message(OutputFormat::Json),
+            concat!(
+                r#"{"event":"message","channel":"ops","from":"bob","seq":3,"origin":"a-1","at":"T","#,
+                r#""data":"x\u001b\ny","via":"*","headers":{"k":"v"}}"#,
+                "\n"
+            )
+        );
+    }
+
+    #[test]
+    fn binary_payload_is_summarized_only_in_human_format() {
+        let message: Message = serde_json::from_value(json!({
+            "channel": "cam", "from": "bob", "seq": 3, "origin": "a-1", "at": "T", "data": "/9j/4A==",
+            "headers": {"encoding": "base64"},
+        }))
+        .expect("a message");
+        for (format, line) in [(OutputFormat::Human, "[cam] bob: (binary, 4 B)\n"), (OutputFormat::Raw, "/9j/4A==\n")] {
+            let mut out = Vec::new();
+            push_message(&message, format, Style::PLAIN, &mut out);
+            assert_eq!(String::from_utf8_lossy(&out), line);
+        }
+    }
+
+    #[test]
+    fn reconnect_shows_address_when_server_changes() {
+        let reconnected = |server: &str| {
+            let (name, addr) = ("bob".to_owned(), "10.0.0.2:7411".to_owned());
+            let event = Event::Reconnected { name, server: server.into(), addr, previous_server: "alpha".into() };
+            self::event(&event, Style::PLAIN).expect("event is displayed")
+        };
+        assert_eq!(reconnected("alpha"), "* reconnected to alpha as bob");
+        assert_eq!(reconnected("beta"), "* connected to beta at 10.0.0.2:7411 as bob");
+    }
+
+    #[test]
+    fn server_table_shows_state_addresses_and_load() {
+        let row = |name: &str, state: &str, peer_addr: Option<&str>, load: f64| ServerInfo {
+            id: String::new(),
+            name: name.into(),
+            pid: 7,
+            client_addr: format!("{name}:7411"),
+            peer_addr: peer_addr.map(str::to_owned),
+            state: state.into(),
+            clients: 12,
+            channels: 3,
+            load,
+            uptime_s: 302.0,
+            is_self: name == "alpha",
+        };
+        let rows = [row("alpha", "alive", Some("alpha:7412"), 0.5), row("beta", "suspect", None, 0.0)];
+        assert_eq!(
+            servers(&rows, Style::PLAIN),
+            "NAME    STATE    CLIENTS  CHANNELS  LOAD     UP  PID  ADDRESS     PEER ADDRESS\n\
+             alpha*  alive         12         3   50%  5m 2s    7  alpha:7411  alpha:7412\n\
+             beta    suspect       12         3    0%  5m 2s    7  beta:7411   -\n"
+        );
+    }
+
+    #[test]
+    fn warning_names_unresponsive_servers() {
+        assert_eq!(missing_servers_warning(&[]), None);
+        assert_eq!(
+            missing_servers_warning(&["beta".into(), "gamma".into()]).as_deref(),
+            Some("no response from beta, gamma; the list is incomplete")
+        );
+    }
+
+    #[test]
+    fn gap_is_one_line() {
+        let describe =
+            |channel: &str, missed| gap(&Gap { channel: channel.into(), origin: "a-1".into(), missed });
+        assert_eq!(describe("ops", 1), "gap: 1 message missed in ops");
+        assert_eq!(describe(">", 7), "gap: 7 messages missed");
+    }
+}

@@ -1,0 +1,7 @@
+//! Keyboard input: key bindings, the draft editor, completion and the picker.
+
+pub mod completion;
+pub(crate) mod draft;
+pub(crate) mod keys;
+pub(crate) mod picker;
+

@@ -1,0 +1,8 @@
+//! Conversations, their scrollback, and the state that is saved between sessions.
+
+pub(crate) mod conversation;
+pub(crate) mod entry;
+pub(crate) mod scroll_position;
+pub(crate) mod saved_state;
+pub(crate) mod scrollback;
+

@@ -1,0 +1,167 @@
+//! Providing a service: receiving requests and responding to them.
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::connection::line::{self, Line};
+use crate::queue::{QueueItem, Receiver};
+use futures::Stream;
+use hubbub_shared::protocol::event::Request;
+use hubbub_shared::ProtocolError;
+use serde::Serialize;
+use serde_json::value::RawValue;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+/// Capacity of a service's request queue. Further requests fail immediately, since a provider that
+/// far behind would respond too late.
+pub(crate) const MAX_REQUESTS: usize = 1_000;
+/// Capacity of a service's request queue in bytes.
+pub(crate) const MAX_BYTES: usize = 16 << 20;
+
+impl QueueItem for Request {
+    fn cost(&self) -> usize {
+        256 + self.data.get().len()
+    }
+}
+
+/// A stream of [`IncomingRequest`]s, returned by [`Client::serve`].
+///
+/// Dropping the stream unregisters the service.
+///
+/// ```no_run
+/// use futures::StreamExt;
+/// use hubbub_client::Client;
+///
+/// # async_std::task::block_on(async {
+/// # let addr = "127.0.0.1:7411";
+/// let client = Client::connect(addr).await?;
+/// let mut requests = client.serve("double", "doubles a number").await?;
+/// while let Some(request) = requests.next().await {
+///     match serde_json::from_str::<i64>(request.data.get()) {
+///         Ok(number) => request.respond(number * 2).await?,
+///         Err(error) => request.fail(&error.to_string()).await?,
+///     }
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # }).unwrap();
+/// ```
+#[derive(Debug)]
+pub struct Requests {
+    pub(crate) client: Client,
+    pub(crate) service: String,
+    pub(crate) receiver: Receiver<Request>,
+}
+
+impl Requests {
+    /// Returns the error that ended the service, if any.
+    ///
+    /// This is set when a permission or the login is revoked, or when the service cannot be
+    /// restored after a reconnect.
+    pub fn error(&self) -> Option<ProtocolError> {
+        self.receiver.error()
+    }
+
+    /// Unregisters the service and waits for the hub to confirm. Requests that are still queued
+    /// fail with an error.
+    ///
+    /// # Errors
+    /// Returns [`Error::Timeout`] or [`Error::Disconnected`] if no confirmation arrives. The
+    /// service ends regardless.
+    pub async fn unserve(self) -> Result<(), Error> {
+        let client = self.client.clone();
+        drop(self);
+        client.ping().await
+    }
+}
+
+impl Stream for Requests {
+    type Item = IncomingRequest;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<IncomingRequest>> {
+        let request = Pin::new(&mut self.receiver).poll_next(cx);
+        request.map(|request| request.map(|request| IncomingRequest::new(request, &self.client)))
+    }
+}
+
+impl Drop for Requests {
+    fn drop(&mut self) {
+        // If the hub has ended this service, the name may since have been registered again.
+        if !self.receiver.is_ended() {
+            self.client.end_service(&self.service);
+        }
+        for request in self.receiver.drain() {
+            drop(IncomingRequest::new(request, &self.client));
+        }
+    }
+}
+
+/// A request to a service that this client provides.
+///
+/// Complete it with [`Self::respond`] or [`Self::fail`]. Dropping it instead sends an error
+/// response, so that the caller does not have to wait for a timeout.
+#[derive(Debug)]
+pub struct IncomingRequest {
+    /// The name of the requested service.
+    pub service: String,
+    /// The caller's name.
+    pub from: String,
+    /// The payload, as raw JSON.
+    pub data: Box<RawValue>,
+    /// The ID that correlates the response with this request.
+    pub request_id: String,
+    responder: Responder,
+}
+
+/// Sends the response to a request, or an error response if dropped first.
+#[derive(Debug)]
+struct Responder {
+    client: Client,
+    /// Cleared once a response is being sent.
+    request_id: String,
+}
+
+impl IncomingRequest {
+    fn new(request: Request, client: &Client) -> Self {
+        let Request { request_id, service, from, data } = request;
+        let responder = Responder { client: client.clone(), request_id: request_id.clone() };
+        IncomingRequest { service, from, data, request_id, responder }
+    }
+
+    /// Sends a response and waits for the hub to accept it.
+    ///
+    /// # Errors
+    /// Returns [`Error::Rejected`] if the request is no longer pending: it timed out, the caller
+    /// disconnected, or the connection that delivered it was lost.
+    pub async fn respond(self, data: impl Serialize) -> Result<(), Error> {
+        let line = Line::new("respond").text("request_id", &self.request_id).value("data", data)?;
+        self.responder.send(line).await
+    }
+
+    /// Sends an error response and waits for the hub to accept it.
+    ///
+    /// # Errors
+    /// See [`Self::respond`].
+    pub async fn fail(self, error: &str) -> Result<(), Error> {
+        let line = Line::new("respond").text("request_id", &self.request_id).text("error", error);
+        self.responder.send(line).await
+    }
+}
+
+impl Responder {
+    async fn send(mut self, line: Line) -> Result<(), Error> {
+        let client = self.client.clone();
+        // Disarm the drop guard: either the response reaches the hub, or the connection that
+        // delivered the request is lost.
+        self.request_id.clear();
+        client.call_raw("respond", line).await.map(drop)
+    }
+}
+
+impl Drop for Responder {
+    fn drop(&mut self) {
+        if !self.request_id.is_empty() {
+            let reason = "the provider dropped the request";
+            self.client.send_now(|session| line::respond_error(&self.request_id, reason, session.next_id()));
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! The starting point of a replay.
+
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::duration;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::quote;
+use hubbub_shared::ProtocolError;
+use std::fmt;
+use std::str::FromStr;
+use std::time::{Duration, Instant, SystemTime};
+
+/// The starting point of a replay: a cursor, a point in time or an age.
+///
+/// ```
+/// use hubbub_client::Since;
+/// use std::time::Duration;
+///
+/// let ten_minutes_ago = Since::from(Duration::from_secs(600));
+/// for text in ["10m", "2026-05-01T09:30:00Z", "Ve5QRQ800H39"] {
+///     let since: Since = text.parse()?;
+/// }
+/// assert!("yesterday".parse::<Since>().is_err());
+/// # let _ = ten_minutes_ago;
+/// # Ok::<(), hubbub_client::ProtocolError>(())
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Since(Point);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Point {
+    After(Cursor),
+    Time(SystemTime),
+    /// An age as of the given instant. It is sent as a duration, including the time elapsed since,
+    /// so that the hub applies its own clock.
+    Ago(Duration, Instant),
+}
+
+impl Since {
+    /// Returns the point just after the delivered message `id`. Store it to resume from there
+    /// later.
+    #[must_use]
+    pub fn advance(self, id: MessageId) -> Since {
+        Cursor::advance(self.cursor(), id).into()
+    }
+
+    /// Returns the cursor, or `None` if this is a time or an age.
+    pub fn cursor(self) -> Option<Cursor> {
+        match self.0 {
+            Point::After(cursor) => Some(cursor),
+            Point::Time(_) | Point::Ago(..) => None,
+        }
+    }
+
+    /// Converts an age into a point in time using the local clock, so that it can be stored. Other
+    /// values are returned unchanged.
+    pub fn to_absolute(self) -> Since {
+        match self.0 {
+            Point::Ago(age, created) => {
+                let time = SystemTime::now().checked_sub(age.saturating_add(created.elapsed()));
+                time.unwrap_or(SystemTime::UNIX_EPOCH).into()
+            }
+            _ => self,
+        }
+    }
+}
+
+impl From<MessageId> for Since {
+    fn from(id: MessageId) -> Self {
+        Cursor::from(id).into()
+    }
+}
+
+impl From<Cursor> for Since {
+    fn from(cursor: Cursor) -> Self {
+        Since(Point::After(cursor))
+    }
+}
+
+impl From<SystemTime> for Since {
+    fn from(time: SystemTime) -> Self {
+        Since(Point::Time(time))
+    }
+}
+
+/// Interprets the duration as an age, measured back from now.
+impl From<Duration> for Since {
+    fn from(age: Duration) -> Self {
+        Since(Point::Ago(age, Instant::now()))
+    }
+}
+
+impl FromStr for Since {
+    type Err = ProtocolError;
+
+    fn from_str(text: &str) -> Result<Self, ProtocolError> {
+        if let Ok(cursor) = text.parse::<Cursor>() {
+            return Ok(cursor.into());
+        }
+        if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
+            return Ok(SystemTime::from(time).into());
+        }
+        duration::parse(text).map(Since::from).map_err(|_| {
+            let expected = "a message ID, a time such as 2026-05-01T09:30:00Z, or an age such as 10m";
+            ProtocolError::bad_argument(format!("invalid starting point {}: expected {expected}", quote(text)))
+        })
+    }
+}
+
+/// Formats the value as the `since` argument of `subscribe`.
+impl fmt::Display for Since {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0 {
+            Point::After(cursor) => cursor.fmt(f),
+            Point::Time(time) => {
+                let time = chrono::DateTime::<chrono::Utc>::from(time);
+                f.write_str(&time.to_rfc3339_opts(chrono::SecondsFormat::Millis, true))
+            }
+            Point::Ago(age, created) => write!(f, "{}ms", age.saturating_add(created.elapsed()).as_millis()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn parses_and_formats_in_wire_syntax() {
+        for text in ["Ve5QRQ800H39", "2026-05-01T09:30:00.000Z"] {
+            assert_eq!(text.parse::<Since>().unwrap().to_string(), text);
+        }
+        let hour = "1h".parse::<Since>().unwrap().to_string();
+        let ms: u64 = hour.strip_suffix("ms").unwrap().parse().unwrap();
+        assert!((3_600_000..3_660_000).contains(&ms), "{hour}");
+        for invalid in ["", "17", "yesterday", "Ve5QRQ800H3-"] {
+            assert!(invalid.parse::<Since>().is_err(), "{invalid}");
+        }
+    }
+}

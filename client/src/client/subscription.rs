@@ -1,0 +1,89 @@
+//! The receiving end of a subscription.
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::events::Delivery;
+use crate::queue::Receiver;
+use crate::session::router::SubscriptionId;
+use futures::Stream;
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::ProtocolError;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+/// A stream of [`Delivery`] items from the subscribed channels.
+///
+/// The stream ends when the client is closed, or when the hub revokes the subscription or fails to
+/// restore it; see [`Subscription::error`]. Dropping the stream unsubscribes.
+///
+/// ```no_run
+/// use futures::StreamExt;
+/// use hubbub_client::{Client, Delivery};
+///
+/// # async_std::task::block_on(async {
+/// # let addr = "127.0.0.1:7411";
+/// let client = Client::connect(addr).await?;
+/// let mut prices = client.subscribe(["prices.*"]).await?;
+/// while let Some(delivery) = prices.next().await {
+///     match delivery {
+///         Delivery::Message(message) => println!("{}: {}", message.channel, message.data),
+///         Delivery::Gap(gap) => println!("{} messages of {} are missing", gap.missed, gap.channel),
+///         Delivery::Disconnected => println!("the prices may be stale"),
+///         Delivery::Reconnected => println!("the prices are current again"),
+///     }
+/// }
+/// prices.unsubscribe().await?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// # }).unwrap();
+/// ```
+#[derive(Debug)]
+pub struct Subscription {
+    pub(crate) client: Client,
+    pub(crate) id: SubscriptionId,
+    pub(crate) start: Option<Cursor>,
+    pub(crate) receiver: Receiver<Delivery>,
+}
+
+impl Subscription {
+    /// Returns the cursor at which the subscription started.
+    ///
+    /// The subscription receives every message after this cursor, which can also be passed to
+    /// [`Client::subscribe_since`]. Returns `None` if the subscription began with a replay, or if
+    /// the hub does not assign message IDs.
+    pub fn start_cursor(&self) -> Option<Cursor> {
+        self.start
+    }
+
+    /// Returns the error that ended the subscription, if any.
+    ///
+    /// This is set when a permission or the login is revoked, or when the subscription cannot be
+    /// restored after a reconnect.
+    pub fn error(&self) -> Option<ProtocolError> {
+        self.receiver.error()
+    }
+
+    /// Unsubscribes and waits for the hub to confirm.
+    ///
+    /// # Errors
+    /// Returns [`Error::Timeout`] or [`Error::Disconnected`] if no confirmation arrives. The
+    /// subscription ends regardless.
+    pub async fn unsubscribe(self) -> Result<(), Error> {
+        let client = self.client.clone();
+        drop(self);
+        client.ping().await
+    }
+}
+
+impl Stream for Subscription {
+    type Item = Delivery;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Delivery>> {
+        Pin::new(&mut self.receiver).poll_next(cx)
+    }
+}
+
+impl Drop for Subscription {
+    fn drop(&mut self) {
+        self.client.end_subscription(self.id);
+    }
+}

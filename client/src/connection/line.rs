@@ -1,0 +1,340 @@
+//! Encodes commands as JSON lines.
+
+use crate::error::Error;
+use crate::connection::login::Identity;
+use crate::client::since::Since;
+use crate::client::consumer::Membership;
+use hubbub_shared::encoding::escape::push_json_string;
+use hubbub_shared::names::Pattern;
+use serde::Serialize;
+use std::collections::HashMap;
+use std::io::Write as _;
+
+/// Terminates a command that is resent after a reconnect.
+pub(crate) const REPEAT_SUFFIX: &[u8] = b",\"repeat\":true}\n";
+/// Terminates the first publish of a retry round.
+pub(crate) const RESUME_SUFFIX: &[u8] = b",\"resume\":true}\n";
+/// The maximum number of bytes added to a line when it is resent: an ID and one of the suffixes.
+pub(crate) const MAX_GROWTH: usize = r#","id":18446744073709551615"#.len() + REPEAT_SUFFIX.len();
+
+/// The maximum number of channels with their own idempotency key counter.
+const MAX_KEY_COUNTERS: usize = 1_000;
+
+/// A partially encoded command. The JSON object stays open until [`Line::finish`] adds the command
+/// ID.
+#[derive(Debug)]
+pub(crate) struct Line {
+    bytes: Vec<u8>,
+    has_key: bool,
+}
+
+impl Line {
+    /// Starts a command without arguments.
+    pub(crate) fn new(op: &str) -> Self {
+        let mut line = Vec::with_capacity(256);
+        line.extend_from_slice(br#"{"op":"#);
+        push_json_string(op, &mut line);
+        Line { bytes: line, has_key: false }
+    }
+
+    /// Starts a `publish` command. `channel` must already be validated, because this hot path does
+    /// not escape it.
+    ///
+    /// The idempotency key precedes the data, because the hub parses a command faster if its data
+    /// comes last.
+    pub(crate) fn publish(
+        channel: &str,
+        key: Option<(&str, u64)>,
+        data: impl Serialize,
+    ) -> Result<Self, Error> {
+        let mut line = Line { bytes: Vec::with_capacity(256), has_key: false };
+        line.bytes.extend_from_slice(br#"{"op":"publish","channel":""#);
+        line.bytes.extend_from_slice(channel.as_bytes());
+        line.bytes.push(b'"');
+        if let Some((prefix, number)) = key {
+            line = line.idempotency_key(prefix, number);
+        }
+        line.bytes.extend_from_slice(br#","data":"#);
+        line.push_value(data)?;
+        Ok(line)
+    }
+
+    /// Starts a command whose arguments are the members of `args`, which must serialize to an
+    /// object or to `null`.
+    pub(crate) fn with_args(op: &str, args: impl Serialize) -> Result<Self, Error> {
+        let mut line = Line::new(op);
+        let start = line.bytes.len();
+        line.push_value(args)?;
+        match line.bytes[start..].trim_ascii() {
+            b"null" | b"{}" => line.bytes.truncate(start),
+            [b'{', .., b'}'] => {
+                let inner = line.bytes[start..].trim_ascii_end().len() - 1;
+                line.bytes.truncate(start + inner);
+                line.bytes[start] = b',';
+            }
+            _ => return Err(Error::BadArgument(format!("the arguments of {op} must be an object"))),
+        }
+        Ok(line)
+    }
+
+    /// Starts a `subscribe` command.
+    pub(crate) fn subscribe(patterns: &[Pattern], membership: Option<&Membership>, since: Option<Since>) -> Self {
+        let line = channels("subscribe", patterns);
+        // Group members share the messages between them, so a group subscription cannot replay
+        // history.
+        let Some(Membership { group, config }) = membership else {
+            return match since {
+                Some(since) => line.text("since", &since.to_string()),
+                None => line,
+            };
+        };
+        let line = line.text("group", group);
+        let Some(config) = config else { return line };
+        line.flag("ack", true)
+            .number("in_flight", config.max_in_flight as u64)
+            .text("wait", &format!("{}ms", config.ack_timeout.as_millis()))
+            .number("attempts", u64::from(config.max_attempts))
+    }
+
+    /// Starts a `serve` command.
+    pub(crate) fn serve(service: &str, description: &str) -> Self {
+        let line = Line::new("serve").text("service", service);
+        match description {
+            "" => line,
+            description => line.text("about", description),
+        }
+    }
+
+    /// Adds a string argument.
+    pub(crate) fn text(mut self, key: &str, value: &str) -> Self {
+        self.push_key(key);
+        push_json_string(value, &mut self.bytes);
+        self
+    }
+
+    /// Adds an integer argument.
+    pub(crate) fn number(mut self, key: &str, value: u64) -> Self {
+        self.push_key(key);
+        write!(self.bytes, "{value}").expect("writing to a Vec cannot fail");
+        self
+    }
+
+    /// Adds a boolean argument.
+    fn flag(mut self, key: &str, value: bool) -> Self {
+        self.push_key(key);
+        self.bytes.extend_from_slice(if value { b"true" } else { b"false" });
+        self
+    }
+
+    /// Adds an argument of any serializable type.
+    pub(crate) fn value(mut self, key: &str, value: impl Serialize) -> Result<Self, Error> {
+        self.push_key(key);
+        self.push_value(value)?;
+        Ok(self)
+    }
+
+    /// Adds an idempotency key, by which the hub detects a resent command.
+    pub(crate) fn idempotency_key(mut self, prefix: &str, number: u64) -> Self {
+        write!(self.bytes, r#","once":"{prefix}{number}""#).expect("writing to a Vec cannot fail");
+        self.has_key = true;
+        self
+    }
+
+    /// Returns `true` if the command has an idempotency key.
+    pub(crate) fn has_key(&self) -> bool {
+        self.has_key
+    }
+
+    /// Adds the command ID, if any, and terminates the line.
+    pub(crate) fn finish(mut self, id: Option<u64>) -> Vec<u8> {
+        if let Some(id) = id {
+            self = self.number("id", id);
+        }
+        self.bytes.extend_from_slice(b"}\n");
+        self.bytes
+    }
+
+    fn push_key(&mut self, key: &str) {
+        self.bytes.push(b',');
+        push_json_string(key, &mut self.bytes);
+        self.bytes.push(b':');
+    }
+
+    fn push_value(&mut self, value: impl Serialize) -> Result<(), Error> {
+        let start = self.bytes.len();
+        serde_json::to_writer(&mut self.bytes, &value)
+            .map_err(|error| Error::BadArgument(format!("cannot serialize as JSON: {error}")))?;
+        // A `RawValue` is written verbatim and may contain newlines. They can only occur between
+        // tokens, so replacing them is safe.
+        let mut from = start;
+        while let Some(offset) = memchr::memchr(b'\n', &self.bytes[from..]) {
+            from += offset;
+            self.bytes[from] = b' ';
+        }
+        Ok(())
+    }
+}
+
+/// Appends a finished line to `out`, replacing its closing brace and newline with `suffix`.
+pub(crate) fn push_with_suffix(line: &[u8], suffix: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(line.strip_suffix(b"}\n").unwrap_or(line));
+    out.extend_from_slice(suffix);
+}
+
+/// Returns a copy of a finished line with a command ID added.
+pub(crate) fn with_id(line: &[u8], id: u64) -> Vec<u8> {
+    let mut out = Vec::new();
+    push_with_suffix(line, format!(",\"id\":{id}}}\n").as_bytes(), &mut out);
+    out
+}
+
+/// Generates the numeric part of idempotency keys. Numbers are consecutive per channel, because the
+/// hub stores consecutive keys as a single range.
+#[derive(Debug, Default)]
+pub(crate) struct KeyCounters {
+    by_channel: HashMap<String, u64>,
+    highest: u64,
+}
+
+impl KeyCounters {
+    /// Returns the next number for `channel`.
+    pub(crate) fn next(&mut self, channel: &str) -> u64 {
+        let number = if let Some(last) = self.by_channel.get_mut(channel) {
+            *last += 1;
+            *last
+        } else {
+            if self.by_channel.len() == MAX_KEY_COUNTERS {
+                self.by_channel.clear();
+            }
+            // Start above any number that this channel may have used before its counter was
+            // evicted.
+            self.by_channel.insert(channel.to_owned(), self.highest + 1);
+            self.highest + 1
+        };
+        self.highest = self.highest.max(number);
+        number
+    }
+}
+
+/// Connection options sent in `hello`.
+#[derive(Clone, Copy)]
+pub(crate) struct HelloOptions {
+    /// Whether the client receives its own messages.
+    pub(crate) echo: bool,
+    /// Whether the client accepts direct messages.
+    pub(crate) direct: bool,
+    /// The heartbeat interval in seconds.
+    pub(crate) heartbeat: Option<u64>,
+    /// Whether the hub rejects all durable publishes after a failed one, so that retries preserve
+    /// their order.
+    pub(crate) ordered: bool,
+}
+
+/// Encodes the `hello` command that opens a connection.
+pub(crate) fn hello(identity: Identity<'_>, agent: &str, options: HelloOptions, follow_redirects: bool) -> Vec<u8> {
+    let mut line = identity.add_to(Line::new("hello").text("client", agent));
+    for (name, value) in [("echo", options.echo), ("direct", options.direct)] {
+        if !value {
+            line = line.flag(name, false);
+        }
+    }
+    if let Some(seconds) = options.heartbeat {
+        line = line.number("heartbeat", seconds);
+    }
+    if options.ordered {
+        line = line.flag("ordered", true);
+    }
+    line.flag("follow", follow_redirects).flag("ids", true).finish(Some(0))
+}
+
+pub(crate) fn unsubscribe(patterns: &[Pattern], id: u64) -> Vec<u8> {
+    channels("unsubscribe", patterns).finish(Some(id))
+}
+
+fn channels(op: &str, patterns: &[Pattern]) -> Line {
+    let mut line = Line::new(op);
+    line.push_key("channels");
+    for (n, pattern) in patterns.iter().enumerate() {
+        line.bytes.push(if n == 0 { b'[' } else { b',' });
+        push_json_string(pattern.as_str(), &mut line.bytes);
+    }
+    line.bytes.push(b']');
+    line
+}
+
+pub(crate) fn unserve(service: &str, id: u64) -> Vec<u8> {
+    Line::new("unserve").text("service", service).finish(Some(id))
+}
+
+/// Encodes an error response to a service request.
+pub(crate) fn respond_error(request_id: &str, error: &str, id: u64) -> Vec<u8> {
+    Line::new("respond").text("request_id", request_id).text("error", error).finish(Some(id))
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::client::consumer::ConsumerConfig;
+    use serde_json::json;
+    use serde_json::value::RawValue;
+
+    fn text(line: Vec<u8>) -> String {
+        String::from_utf8(line).unwrap()
+    }
+
+    #[test]
+    fn keys_increase_per_channel_and_never_repeat() {
+        let mut keys = KeyCounters::default();
+        assert_eq!(["a", "a", "b", "a", "b"].map(|channel| keys.next(channel)), [1, 2, 3, 3, 4]);
+        let used = keys.highest;
+        for n in 0..MAX_KEY_COUNTERS {
+            keys.next(&format!("c{n}"));
+        }
+        assert!(keys.by_channel.len() <= MAX_KEY_COUNTERS && keys.next("a") > used);
+    }
+
+    #[test]
+    fn arguments_must_be_object_or_null() {
+        let encode = |args: serde_json::Value| Line::with_args("whois", args).map(|l| text(l.finish(Some(7))));
+        assert_eq!(encode(json!({"name": "bob"})).unwrap(), "{\"op\":\"whois\",\"name\":\"bob\",\"id\":7}\n");
+        assert_eq!(encode(json!({})).unwrap(), "{\"op\":\"whois\",\"id\":7}\n");
+        assert_eq!(encode(json!(null)).unwrap(), "{\"op\":\"whois\",\"id\":7}\n");
+        for bad in [json!([1]), json!("bob"), json!(7)] {
+            assert!(matches!(encode(bad), Err(Error::BadArgument(_))));
+        }
+        let raw = RawValue::from_string(" {\"a\" : 1\n}".trim().into()).unwrap();
+        let line = Line::with_args("ping", raw).unwrap().finish(None);
+        assert_eq!(text(line), "{\"op\":\"ping\",\"a\" : 1 }\n");
+    }
+
+    #[test]
+    fn newlines_never_split_command() {
+        let raw = RawValue::from_string("{\n  \"a\\nb\": [\n1]}".into()).unwrap();
+        let line = Line::new("publish").text("channel", "a\nb").value("data", raw).unwrap().finish(None);
+        assert_eq!(text(line), "{\"op\":\"publish\",\"channel\":\"a\\nb\",\"data\":{   \"a\\nb\": [ 1]}}\n");
+    }
+
+    #[test]
+    fn encodes_subscribe_hello_and_serve() {
+        let patterns = ["ops", "deploys.>"].map(|p| Pattern::parse(p).unwrap());
+        let bob = Identity { name: Some("bob"), login: None };
+        let workers = |config| Membership { group: "workers".into(), config };
+        assert_eq!(
+            text(Line::subscribe(&patterns, Some(&workers(None)), None).finish(Some(3))),
+            "{\"op\":\"subscribe\",\"channels\":[\"ops\",\"deploys.>\"],\"group\":\"workers\",\"id\":3}\n"
+        );
+        assert_eq!(
+            text(Line::subscribe(&patterns[..1], Some(&workers(Some(ConsumerConfig::default()))), None).finish(None)),
+            "{\"op\":\"subscribe\",\"channels\":[\"ops\"],\"group\":\"workers\",\"ack\":true,\"in_flight\":1,\"wait\":\"30000ms\",\"attempts\":5}\n"
+        );
+        assert_eq!(
+            text(hello(bob, "test", HelloOptions { echo: false, direct: true, heartbeat: Some(30), ordered: false }, true)),
+            "{\"op\":\"hello\",\"client\":\"test\",\"name\":\"bob\",\"echo\":false,\"heartbeat\":30,\"follow\":true,\"ids\":true,\"id\":0}\n"
+        );
+        assert_eq!(
+            text(Line::serve("add", "").finish(Some(1))),
+            "{\"op\":\"serve\",\"service\":\"add\",\"id\":1}\n"
+        );
+    }
+}

@@ -1,0 +1,72 @@
+//! Credentials sent with every `hello`. They are redacted from `Debug` output.
+
+use crate::connection::line::Line;
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// The name and credentials that a client presents in `hello`.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Identity<'a> {
+    /// The requested client name.
+    pub(crate) name: Option<&'a str>,
+    pub(crate) login: Option<&'a Login>,
+}
+
+/// An access token, or an account name and password.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) enum Login {
+    Token(String),
+    Password { name: String, password: String },
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Login(…)")
+    }
+}
+
+/// A callback that returns a token for a connection's local and peer addresses.
+#[derive(Clone)]
+pub(crate) struct TokenSource(pub(crate) Arc<dyn Fn(SocketAddr, SocketAddr) -> Option<String> + Send + Sync>);
+
+impl fmt::Debug for TokenSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TokenSource(…)")
+    }
+}
+
+impl Identity<'_> {
+    /// Adds the identity to a `hello` command. With a password, the account name replaces the
+    /// requested name.
+    pub(crate) fn add_to(self, line: Line) -> Line {
+        let with_name = |line: Line| match self.name {
+            Some(name) => line.text("name", name),
+            None => line,
+        };
+        match self.login {
+            Some(Login::Password { name, password }) => line.text("name", name).text("password", password),
+            Some(Login::Token(token)) => with_name(line).text("token", token),
+            None => with_name(line),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_are_sent_but_redacted_from_debug() {
+        let password = Login::Password { name: "ann".into(), password: "horse".into() };
+        let token = Login::Token("tk_horse".into());
+        for (login, expected) in [
+            (&password, r#"{"op":"hello","name":"ann","password":"horse","id":0}"#),
+            (&token, r#"{"op":"hello","name":"bot","token":"tk_horse","id":0}"#),
+        ] {
+            let identity = Identity { name: Some("bot"), login: Some(login) };
+            assert_eq!(identity.add_to(Line::new("hello")).finish(Some(0)), format!("{expected}\n").as_bytes());
+            assert!(!format!("{identity:?}").contains("horse"));
+        }
+    }
+}

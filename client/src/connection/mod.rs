@@ -1,0 +1,602 @@
+//! A single connection to a hub: the handshake, the read and write loops, and idle detection.
+//!
+//! The reader never waits for a subscription unless that subscription is lossless. The writer sends
+//! all queued lines in one write.
+
+pub(crate) mod backoff;
+pub(crate) mod supervisor;
+pub(crate) mod line;
+pub(crate) mod login;
+pub(crate) mod send_buffer;
+pub(crate) mod race;
+
+use crate::transport::addresses;
+use crate::client::Shared;
+use crate::error::Error;
+use crate::transport::http;
+use crate::connection::line::{Line, HelloOptions};
+use crate::connection::login::{Login, Identity};
+use crate::options::Options;
+use crate::connection::send_buffer::{Adoption, SendBuffer};
+use crate::rt;
+use crate::session::{Effects, Session};
+use crate::transport::tls::{self, Stream};
+use crate::transport::websocket::WebSocket;
+use futures::{pin_mut, select_biased, AsyncReadExt, AsyncWriteExt, FutureExt};
+use hubbub_shared::protocol::event::{Closing, Event, Incoming};
+use hubbub_shared::protocol::reply::HelloReply;
+use hubbub_shared::Code;
+use hubbub_shared::ProtocolError;
+use std::io;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+/// The initial read size in bytes. It is small for programs with thousands of idle clients, and
+/// grows whenever a read fills the buffer: under load, 4 KiB reads cost 3.4 times as much as 64 KiB
+/// reads.
+const MIN_READ: usize = 4 << 10;
+const MAX_READ: usize = 64 << 10;
+/// The maximum length of an incoming line in bytes. List replies can be as large as the hub's
+/// buffer per client (8 MiB by default).
+const MAX_LINE: usize = 64 << 20;
+/// How long to wait for the closing event after a rejected `hello`. The hub sends both in the same
+/// write.
+const CLOSING_EVENT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of checks per idle timeout, chosen so that a lost packet or a long pause does not end
+/// the connection.
+pub(crate) const IDLE_CHECKS: u32 = 5;
+/// The interval between keepalives while reading is paused. Equals the shortest possible heartbeat
+/// interval.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a closed client keeps trying to send its buffered data.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// A connection that has completed the `hello` handshake.
+#[derive(Debug)]
+pub(crate) struct Connection {
+    /// The address that was dialed.
+    pub(crate) addr: String,
+    /// The socket's local and peer addresses.
+    pub(crate) socket_addrs: Option<(SocketAddr, SocketAddr)>,
+    /// The reply to `hello`.
+    pub(crate) hello: HelloReply,
+    stream: Stream,
+    lines: LineBuffer,
+    /// Events received before the reply to `hello`.
+    early_events: Vec<Incoming>,
+}
+
+/// The reason a connection ended, with the hub's hints for reconnecting.
+#[derive(Debug, Default)]
+pub(crate) struct Disconnect {
+    pub(crate) reason: String,
+    /// Set if the hub closed the connection because the client's access was revoked.
+    pub(crate) revocation: Option<ProtocolError>,
+    pub(crate) retry_ms: u64,
+    pub(crate) alternate_servers: Vec<String>,
+}
+
+impl From<String> for Disconnect {
+    fn from(reason: String) -> Self {
+        Disconnect { reason, ..Disconnect::default() }
+    }
+}
+
+/// A failed connection attempt, with any redirect from the hub.
+#[derive(Debug)]
+pub(crate) struct ConnectFailure {
+    pub(crate) error: Error,
+    pub(crate) retry_ms: u64,
+    pub(crate) alternate_servers: Vec<String>,
+}
+
+impl From<Error> for ConnectFailure {
+    fn from(error: Error) -> Self {
+        ConnectFailure { error, retry_ms: 0, alternate_servers: Vec::new() }
+    }
+}
+
+impl ConnectFailure {
+    /// Creates the failure for a rejected `hello`. The closing event, if any, may list alternate
+    /// servers.
+    fn rejected(error: ProtocolError, closing: Option<Closing>, options: &Options) -> Self {
+        let (retry_ms, mut alternate_servers) = closing.map(|c| (c.retry_ms, c.alternate_servers)).unwrap_or_default();
+        options.apply_transport(&mut alternate_servers);
+        ConnectFailure { error: Error::Rejected(error), retry_ms, alternate_servers: addresses::usable(&alternate_servers) }
+    }
+}
+
+/// Opens the transport selected by the address's scheme.
+async fn connect(addr: &str, options: &Options) -> Result<Stream, Error> {
+    let socket = tls::connect_socket(addr, &options.servers, &options.tls).await?;
+    if !addresses::is_http(addr) {
+        return Ok(socket);
+    }
+    let unread = http::upgrade(&socket, addr).await?;
+    Ok(Stream::WebSocket(Box::new(WebSocket::new(socket, unread))))
+}
+
+impl Connection {
+    /// Connects and performs the handshake within `timeout`. `follow_redirects` allows the server
+    /// to redirect the client.
+    pub(crate) async fn establish(
+        addr: &str,
+        identity: Identity<'_>,
+        options: &Options,
+        follow_redirects: bool,
+        timeout: Duration,
+    ) -> Result<Self, ConnectFailure> {
+        rt::timeout(timeout, connect_and_login(addr, identity, options, follow_redirects)).await.unwrap_or_else(|| {
+            Err(Error::Timeout { operation: format!("connecting to {addr}"), after: timeout }.into())
+        })
+    }
+
+    /// Drives the connection until it fails or the client is closed.
+    pub(crate) async fn run(mut self, shared: &Shared) -> Disconnect {
+        let received = AtomicU64::new(0);
+        let disconnect = {
+            let reading = read_loop(&self.stream, &mut self.lines, self.early_events, shared, &received).fuse();
+            let writing = write_loop(&self.stream, &shared.send_buffer).fuse();
+            let idle_watchdog = detect_idle(shared, &received).fuse();
+            let retrying = retry_loop(shared).fuse();
+            let lingering = async {
+                shared.send_buffer.closed().await;
+                rt::sleep(LINGER).await;
+                Disconnect::from("closed before all data could be sent".to_owned())
+            }
+            .fuse();
+            pin_mut!(reading, writing, idle_watchdog, retrying, lingering);
+            select_biased! {
+                disconnect = retrying => disconnect,
+                disconnect = reading => disconnect,
+                disconnect = writing => disconnect,
+                disconnect = idle_watchdog => disconnect,
+                disconnect = lingering => disconnect,
+            }
+        };
+
+        // Shut down and drain before dropping the socket: dropping it with unread input resets the
+        // connection, and the hub could lose data.
+        self.stream.shutdown();
+        if shared.send_buffer.is_closed() {
+            let mut discard = vec![0; MIN_READ];
+            let drained = async { while matches!((&self.stream).read(&mut discard).await, Ok(1..)) {} };
+            rt::timeout(Duration::from_secs(1), drained).await;
+        }
+        disconnect
+    }
+}
+
+/// Connects and sends `hello`, then logs in with the fallback token if the hub restricts anonymous
+/// clients.
+async fn connect_and_login(addr: &str, identity: Identity<'_>, options: &Options, follow_redirects: bool) -> Result<Connection, ConnectFailure> {
+    let stream = connect(addr, options).await?;
+    let (mut lines, mut early_events) = (LineBuffer::default(), Vec::new());
+    let mut hello = handshake(addr, &stream, &mut lines, &mut early_events, identity, options, follow_redirects).await?;
+
+    let socket_addrs = stream.addrs();
+    let source = options.fallback_token.as_ref().filter(|_| hello.restricted);
+    if let Some(token) = source.zip(socket_addrs).and_then(|(source, (local, peer))| source.0(local, peer)) {
+        let identity = Identity { login: Some(&Login::Token(token)), ..identity };
+        match handshake(addr, &stream, &mut lines, &mut Vec::new(), identity, options, false).await {
+            Err(ConnectFailure { error: Error::Rejected(error), .. }) if error.code == Code::NotAllowed => {}
+            reply => hello = reply?,
+        }
+    }
+    Ok(Connection { addr: addr.to_owned(), socket_addrs, hello, stream, lines, early_events })
+}
+
+/// Sends `hello` and reads the reply. Events that arrive first are appended to `early_events`.
+async fn handshake(
+    addr: &str,
+    mut stream: &Stream,
+    lines: &mut LineBuffer,
+    early_events: &mut Vec<Incoming>,
+    identity: Identity<'_>,
+    options: &Options,
+    follow_redirects: bool,
+) -> Result<HelloReply, ConnectFailure> {
+    let connect_error = |source: io::Error| Error::Connect { addr: addr.to_owned(), source };
+    let agent = options.agent.as_deref().unwrap_or(concat!("hubbub-client/", env!("CARGO_PKG_VERSION")));
+    let hello_options = HelloOptions {
+        echo: options.echo,
+        direct: options.direct_messages,
+        heartbeat: options.heartbeat,
+        ordered: options.reconnect,
+    };
+
+    let hello = line::hello(identity, agent, hello_options, follow_redirects);
+    stream.write_all(&hello).await.map_err(connect_error)?;
+    stream.flush().await.map_err(connect_error)?;
+
+    let mut rejection = None;
+    loop {
+        while let Some(range) = lines.next() {
+            let line = lines.get(range);
+            if is_ignorable(line) {
+                rejection = rejection.or(ProtocolError::from_closing_line(line));
+                continue;
+            }
+            if line.starts_with(b"HTTP/") {
+                let scheme =
+                    if matches!(stream, Stream::Tls(_)) { addresses::HTTPS } else { addresses::HTTP };
+                let authority = addr.strip_prefix(addresses::TLS).unwrap_or(addr);
+                let advice = format!("the server responded with HTTP and may be a proxy; use {scheme}{authority}");
+                return Err(connect_error(io::Error::new(io::ErrorKind::InvalidData, advice)).into());
+            }
+            let incoming = Incoming::parse(line)
+                .map_err(|error| Error::BadReply(format!("{addr} does not appear to be a hub: {error}")))?;
+            match incoming {
+                Incoming::Reply { re, result: Ok(ok) } if re.as_ref().is_some_and(|re| re.get() == "0") => {
+                    let mut hello: HelloReply = serde_json::from_str(ok.get())
+                        .map_err(|error| Error::BadReply(format!("hello: {error}")))?;
+                    hello.servers.truncate(addresses::MAX_ADDRESSES);
+                    options.apply_transport(&mut hello.servers);
+                    if matches!(stream, Stream::Tls(_)) {
+                        options.tls.add_cluster_fingerprints(&hello.fingerprints);
+                    }
+                    return Ok(hello);
+                }
+                Incoming::Reply { re: _, result: Ok(_) } => {}
+                Incoming::Reply { re: _, result: Err(error) } => {
+                    let closing = if is_server_specific(&error) {
+                        rt::timeout(CLOSING_EVENT_TIMEOUT, read_closing_event(stream, lines)).await.flatten()
+                    } else {
+                        None
+                    };
+                    return Err(ConnectFailure::rejected(error, closing, options));
+                }
+                Incoming::Event(Event::Closing(closing)) => {
+                    return Err(ConnectFailure::rejected(closing.error.clone(), Some(closing), options));
+                }
+                other => early_events.push(other),
+            }
+        }
+        if lines.read(stream).await.map_err(connect_error)? == 0 {
+            if let Some(error) = rejection {
+                return Err(ConnectFailure::rejected(error, None, options));
+            }
+            let message = "connection closed before the reply to hello";
+            return Err(connect_error(io::Error::new(io::ErrorKind::UnexpectedEof, message)).into());
+        }
+    }
+}
+
+/// Returns `true` if another server of the cluster might accept a client that was rejected with
+/// `error`.
+pub(crate) fn is_server_specific(error: &ProtocolError) -> bool {
+    matches!(error.code, Code::TooMany | Code::Draining)
+}
+
+/// Reads the closing event that follows a rejected `hello`.
+async fn read_closing_event(stream: &Stream, lines: &mut LineBuffer) -> Option<Closing> {
+    loop {
+        while let Some(range) = lines.next() {
+            if let Ok(Incoming::Event(Event::Closing(closing))) = Incoming::parse(lines.get(range)) {
+                return Some(closing);
+            }
+        }
+        if !matches!(lines.read(stream).await, Ok(1..)) {
+            return None;
+        }
+    }
+}
+
+/// Reads and dispatches incoming lines until the connection ends.
+async fn read_loop(
+    stream: &Stream,
+    lines: &mut LineBuffer,
+    mut incoming: Vec<Incoming>,
+    shared: &Shared,
+    received: &AtomicU64,
+) -> Disconnect {
+    loop {
+        while let Some(range) = lines.next() {
+            let line = lines.get(range);
+            if is_ignorable(line) {
+                continue;
+            }
+            match Incoming::parse(line) {
+                Ok(item) => incoming.push(item),
+                // If this was a message, the next one reveals the gap.
+                Err(error) => log::warn!("ignoring an invalid line of {} bytes from the hub: {error}", line.len()),
+            }
+        }
+        if let Some(disconnect) = dispatch(&mut incoming, shared) {
+            return disconnect;
+        }
+        wait_for_consumers(shared, received).await;
+        match lines.read(stream).await {
+            Ok(0) => return "the hub closed the connection".to_owned().into(),
+            Ok(count) => drop(received.fetch_add(count as u64, Ordering::Relaxed)),
+            Err(error) => return format!("the connection failed: {error}").into(),
+        }
+        // Do not starve the writer when data arrives continuously.
+        rt::yield_now().await;
+    }
+}
+
+/// Passes the events and replies of one read to the session and applies the resulting effects.
+fn dispatch(incoming: &mut Vec<Incoming>, shared: &Shared) -> Option<Disconnect> {
+    if incoming.is_empty() {
+        return None;
+    }
+
+    let mut effects = Effects::default();
+    let mut needs_login = false;
+    // When a stream ends here, its consumer may resubscribe immediately, so the `unsubscribe` must
+    // be queued under the same lock.
+    shared.send_buffer.update(|bytes, unconfirmed| {
+        let mut session = shared.session.lock();
+        for item in incoming.drain(..) {
+            if needs_fallback_login(&item, &session, &shared.options) {
+                needs_login = true;
+                break;
+            }
+            session.handle(item, &mut effects);
+        }
+        if effects.restored {
+            session.on_reconnected();
+        }
+        bytes.append(&mut effects.lines);
+        // Adopt under this lock too, so that a ping reply following the error cannot confirm the
+        // rejected lines.
+        if let Some(error) = &effects.unacked_storage_error {
+            session.adopt(unconfirmed, error, Instant::now());
+        }
+        Adoption { adopts_all: effects.unacked_storage_error.is_some(), released_bytes: effects.released_bytes }
+    });
+
+    if effects.needs_retry {
+        shared.send_buffer.retry_needed.notify(1);
+    }
+    if effects.restored {
+        shared.send_buffer.open();
+    }
+    if let Some(count) = effects.checkpoint {
+        shared.send_buffer.on_checkpoint(count);
+    }
+
+    if needs_login {
+        return Some("the hub now requires a login".to_owned().into());
+    }
+    let closing = effects.closing?;
+    let Closing { error, retry_ms, mut alternate_servers, .. } = closing;
+    shared.options.apply_transport(&mut alternate_servers);
+    let reason = format!("{}: {}", error.code, error.message);
+    let revocation = Some(error).filter(|error| error.code == Code::NotAllowed);
+    Some(Disconnect { reason, revocation, retry_ms, alternate_servers })
+}
+
+/// Returns `true` if a previously unrestricted hub has revoked a permission that reconnecting with
+/// the fallback token would restore.
+fn needs_fallback_login(incoming: &Incoming, session: &Session, options: &Options) -> bool {
+    let (Some(source), Some((local, peer))) = (&options.fallback_token, session.socket_addrs) else {
+        return false;
+    };
+    matches!(incoming, Incoming::Event(Event::Notice(notice)) if notice.code == "access")
+        && options.reconnect
+        && !session.hello().restricted
+        && session.hello().account.is_none()
+        && source.0(local, peer).is_some()
+}
+
+/// Applies backpressure while a lossless subscription's queue is full, sending keepalives to the
+/// hub in the meantime.
+async fn wait_for_consumers(shared: &Shared, received: &AtomicU64) {
+    let full_queues = shared.session.lock().router.take_full_queues();
+    for queue in full_queues {
+        while rt::timeout(KEEPALIVE_INTERVAL, queue.wait_for_capacity()).await.is_none() {
+            received.fetch_add(1, Ordering::Relaxed);
+            shared.send_buffer.send_now(|lines| lines.push(b'\n'));
+        }
+    }
+}
+
+/// Resends commands that failed with a `storage` error, with backoff. Never returns.
+async fn retry_loop(shared: &Shared) -> Disconnect {
+    loop {
+        // The reader runs in the same task, so no notification can be missed between the last round
+        // and this call.
+        shared.send_buffer.retry_needed.listen().await;
+        for round in 0.. {
+            rt::sleep(shared.options.backoff.delay(round, fastrand::f64())).await;
+            let mut is_retrying = false;
+            shared.send_buffer.update(|lines, unconfirmed| {
+                let mut session = shared.session.lock();
+                let released_bytes = session.expire(shared.options.command_timeout, Instant::now());
+                is_retrying = session.retry(unconfirmed, lines);
+                Adoption { adopts_all: false, released_bytes }
+            });
+            if !is_retrying {
+                break;
+            }
+        }
+    }
+}
+
+/// Writes queued lines until the client is closed.
+async fn write_loop(mut stream: &Stream, send_buffer: &SendBuffer) -> Disconnect {
+    let mut buffer = Vec::new();
+    while send_buffer.take(&mut buffer).await {
+        let written = async {
+            stream.write_all(&buffer).await?;
+            stream.flush().await
+        };
+        if let Err(error) = written.await {
+            return format!("the connection failed: {error}").into();
+        }
+    }
+    "closed by this client".to_owned().into()
+}
+
+/// Returns when no data has arrived within the idle timeout.
+///
+/// Pings an idle hub, because a hub that is receiving data from the client may not send heartbeats.
+async fn detect_idle(shared: &Shared, received: &AtomicU64) -> Disconnect {
+    let Some(timeout) = shared.options.effective_idle_timeout() else { return std::future::pending().await };
+    let interval = timeout / IDLE_CHECKS;
+    let mut detector = IdleDetector::default();
+    while !detector.is_timed_out() {
+        rt::sleep(interval).await;
+        if detector.check(received.load(Ordering::Relaxed)) {
+            let id = shared.session.lock().next_id();
+            shared.send_buffer.send_now(|lines| lines.extend(Line::new("ping").finish(Some(id))));
+        }
+    }
+    format!("no data from the hub for {} s", (interval * detector.idle_checks).as_secs_f64()).into()
+}
+
+/// Counts consecutive checks during which no data arrived.
+///
+/// Counting checks instead of elapsed time tolerates suspension: an hour of sleep counts as one
+/// check, so data that arrived in the meantime is still read.
+#[derive(Debug, Default)]
+struct IdleDetector {
+    received: u64,
+    idle_checks: u32,
+}
+
+impl IdleDetector {
+    /// Records the total number of bytes received. Returns `true` if it is unchanged since the
+    /// previous check.
+    fn check(&mut self, received: u64) -> bool {
+        self.idle_checks = if received == self.received { self.idle_checks + 1 } else { 0 };
+        self.received = received;
+        self.idle_checks > 0
+    }
+
+    /// Returns `true` if the idle timeout has elapsed. Fires one check early, because the idle
+    /// period may have begun just after the last check that saw data.
+    fn is_timed_out(&self) -> bool {
+        self.idle_checks + 1 >= IDLE_CHECKS
+    }
+}
+
+/// Returns `true` for blank lines, and for text lines that the hub sent before it detected the
+/// encoding.
+fn is_ignorable(line: &[u8]) -> bool {
+    matches!(line.trim_ascii_start().first(), None | Some(b'*'))
+}
+
+/// A read buffer that splits its contents into lines.
+#[derive(Debug, Default)]
+struct LineBuffer {
+    buffer: Vec<u8>,
+    /// The range of `buffer` that has not been consumed.
+    unread: Range<usize>,
+    /// The number of unread bytes already searched for a newline.
+    scanned: usize,
+    /// The size of the next read.
+    read_size: usize,
+}
+
+impl LineBuffer {
+    /// Consumes the next complete line and returns its range, excluding the newline.
+    fn next(&mut self) -> Option<Range<usize>> {
+        let from = self.unread.start + self.scanned;
+        match memchr::memchr(b'\n', &self.buffer[from..self.unread.end]) {
+            Some(length) => {
+                let line = self.unread.start..from + length;
+                self.unread.start = line.end + 1;
+                self.scanned = 0;
+                Some(line)
+            }
+            None => {
+                self.scanned = self.unread.len();
+                None
+            }
+        }
+    }
+
+    fn get(&self, line: Range<usize>) -> &[u8] {
+        &self.buffer[line]
+    }
+
+    /// Performs one read. Returns 0 at the end of the stream.
+    async fn read(&mut self, mut stream: &Stream) -> io::Result<usize> {
+        if self.unread.len() > MAX_LINE {
+            return Err(io::Error::other(format!("the hub sent a line of more than {MAX_LINE} bytes")));
+        }
+        self.reserve();
+        let count = stream.read(&mut self.buffer[self.unread.end..]).await?;
+        self.unread.end += count;
+        if self.unread.end == self.buffer.len() {
+            self.read_size = (self.read_size * 4).min(MAX_READ);
+        }
+        Ok(count)
+    }
+
+    /// Moves the unread bytes to the front, and resizes the buffer.
+    fn reserve(&mut self) {
+        self.read_size = self.read_size.max(MIN_READ);
+        self.buffer.copy_within(self.unread.clone(), 0);
+        self.unread = 0..self.unread.len();
+        let required = self.unread.len() + self.read_size;
+        if self.buffer.len() < required {
+            // Double the buffer for a long line, so that it is not copied for every read.
+            self.buffer.resize(required.max(self.unread.len() * 2), 0);
+        } else if self.buffer.len() > 4 * MAX_READ && required <= 2 * MAX_READ {
+            self.buffer.truncate(required);
+            self.buffer.shrink_to_fit();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Appends bytes as a read would, and returns the complete lines.
+    fn feed(lines: &mut LineBuffer, bytes: &[u8]) -> Vec<String> {
+        lines.reserve();
+        lines.buffer[lines.unread.end..][..bytes.len()].copy_from_slice(bytes);
+        lines.unread.end += bytes.len();
+        let mut found = Vec::new();
+        while let Some(range) = lines.next() {
+            found.push(String::from_utf8_lossy(lines.get(range)).into_owned());
+        }
+        found
+    }
+
+    #[test]
+    fn lines_are_reassembled_across_reads() {
+        let mut lines = LineBuffer::default();
+        assert!(feed(&mut lines, b"{\"a\"").is_empty());
+        assert_eq!(feed(&mut lines, b":1}\r\n{}\n\n{"), ["{\"a\":1}\r", "{}", ""]);
+        assert_eq!(feed(&mut lines, b"}\n"), ["{}"]);
+    }
+
+    #[test]
+    fn buffer_grows_for_long_line_and_shrinks_afterwards() {
+        let mut lines = LineBuffer::default();
+        for _ in 0..1000 {
+            assert!(feed(&mut lines, &[b'x'; 4000]).is_empty());
+        }
+        assert_eq!(feed(&mut lines, b"\n")[0].len(), 4_000_000);
+        lines.reserve();
+        assert!(lines.buffer.capacity() <= 2 * MAX_READ);
+    }
+
+    #[test]
+    fn any_received_byte_resets_idle_timeout() {
+        let mut detector = IdleDetector::default();
+        // A slow hub that sends a byte now and then.
+        for received in [1, 1, 1, 1, 2, 2, 2, 2, 3] {
+            detector.check(received);
+            assert!(!detector.is_timed_out(), "{detector:?}");
+        }
+        let pings: Vec<bool> = (0..4).map(|_| detector.check(3)).collect();
+        assert!(detector.is_timed_out() && pings == [true; 4], "{detector:?}");
+    }
+
+    #[test]
+    fn blank_and_text_lines_are_ignored() {
+        for line in ["", "\r", "* welcome to alpha", "*"] {
+            assert!(is_ignorable(line.as_bytes()));
+        }
+        assert!(!is_ignorable(br#"{"event":"ping"}"#));
+    }
+}

@@ -1,0 +1,190 @@
+//! The connection supervisor: a background task that drives the connection, reconnects when it is
+//! lost, and restores the session.
+
+use crate::connection::backoff::{ReconnectSchedule, Round};
+use crate::client::Shared;
+use crate::connection::{is_server_specific, Connection, Disconnect};
+use crate::error::Error;
+use crate::events::Event;
+use crate::connection::login::Identity;
+use crate::options::Options;
+use crate::connection::race::race;
+use crate::rt;
+use futures::{pin_mut, select_biased, FutureExt, TryFutureExt};
+use hubbub_shared::{Code, ProtocolError};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Opens the initial connection, trying each configured address once, in order.
+pub(crate) async fn connect(options: &Options) -> Result<Connection, Error> {
+    let round = Round::first(options.connect_timeout);
+    let identity = Identity { name: options.name.as_deref(), login: options.login.as_ref() };
+    let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
+    // Do not fail over on errors such as a bad login: other servers would reject it too, or the
+    // user meant this server.
+    let is_fatal = |error: &Error| matches!(error, Error::Rejected(rejection) if !is_server_specific(rejection));
+    let result = race(options.servers.iter().map(String::as_str), round.stagger(), attempt, is_fatal).await;
+    result.map_err(select_error)
+}
+
+/// Connects to `addr`, following at most one redirect. Falls back to `addr` if no redirect target
+/// accepts the connection.
+async fn connect_with_redirect(addr: &str, identity: Identity<'_>, options: &Options, round: Round) -> Result<Connection, Error> {
+    let redirect = match Connection::establish(addr, identity, options, options.follow_redirects, round.timeout).await {
+        Ok(connection) => return Ok(connection),
+        Err(failure) if options.follow_redirects && !failure.alternate_servers.is_empty() => failure,
+        Err(failure) => return Err(failure.error),
+    };
+
+    log::debug!("{addr} redirected the client to {}: {}", redirect.alternate_servers.join(", "), redirect.error);
+    rt::sleep(Duration::from_millis(redirect.retry_ms).min(round.timeout)).await;
+
+    let mut targets: Vec<&str> = redirect.alternate_servers.iter().map(String::as_str).collect();
+    targets.retain(|other| *other != addr);
+    targets.push(addr);
+    let attempt = |addr| {
+        Connection::establish(addr, identity, options, false, round.timeout).map_err(|failure| failure.error).boxed()
+    };
+    race(targets, round.stagger(), attempt, |_| false).await.map_err(select_error)
+}
+
+/// Selects the error to report after all attempts have failed.
+fn select_error(mut failures: Vec<Error>) -> Error {
+    // Prefer a certificate error, which the user can act on.
+    if let Some(index) = failures.iter().position(|error| matches!(error, Error::UntrustedCertificate { .. })) {
+        return failures.swap_remove(index);
+    }
+    let no_servers = || Error::BadArgument("at least one server address is required, as HOST:PORT".into());
+    failures.pop().unwrap_or_else(no_servers)
+}
+
+/// Makes `connection` the current connection and queues the commands that restore the session.
+pub(crate) fn attach(shared: &Shared, connection: &Connection, is_first: bool) {
+    let mut is_restored = false;
+    shared.send_buffer.attach(connection.hello.limits.max_frame, |lines, unconfirmed| {
+        let mut session = shared.session.lock();
+        session.socket_addrs = connection.socket_addrs;
+        is_restored = session.restore(connection.hello.clone(), &connection.addr, lines);
+        session.resend_outstanding(unconfirmed, lines);
+        if is_restored && !is_first {
+            session.on_reconnected();
+        }
+    });
+    if is_restored {
+        shared.send_buffer.open();
+    }
+}
+
+/// Keeps the client connected until it is closed or can no longer reconnect.
+pub(crate) async fn run(shared: Arc<Shared>, mut connection: Connection) {
+    let mut rounds = 0;
+    loop {
+        let addr = connection.addr.clone();
+        let start = Instant::now();
+        let disconnect = connection.run(&shared).await;
+        if start.elapsed() > shared.options.backoff.max {
+            rounds = 0;
+        }
+
+        log::debug!("connection to {addr} ended: {}", disconnect.reason);
+        shared.send_buffer.detach(&disconnect.reason);
+        let is_closing = {
+            let mut session = shared.session.lock();
+            session.on_disconnected(&disconnect.reason);
+            session.is_closing
+        };
+
+        let next = if is_closing || !shared.options.reconnect || shared.send_buffer.is_closed() {
+            shared.send_buffer.close(&disconnect.reason);
+            Err(disconnect.revocation)
+        } else {
+            reconnect(&shared, &addr, disconnect, &mut rounds).await
+        };
+        match next {
+            Ok(next) => connection = next,
+            Err(error) => return shared.session.lock().end(error.as_ref()),
+        }
+        attach(&shared, &connection, false);
+    }
+}
+
+/// Reconnects with backoff. Fails with `None` if the client is closed, or with the hub's error if
+/// the login is rejected.
+///
+/// `rounds` carries over between calls, so that the backoff keeps growing while connections are
+/// short-lived.
+async fn reconnect(
+    shared: &Shared,
+    previous_addr: &str,
+    disconnect: Disconnect,
+    rounds: &mut u32,
+) -> Result<Connection, Option<ProtocolError>> {
+    let options = &shared.options;
+    let (mut name, login, addresses) = {
+        let session = shared.session.lock();
+        let order = session.cluster_addrs.reconnect_order(&disconnect.alternate_servers, previous_addr, &options.servers, fastrand::f64());
+        (session.requested_name().map(str::to_owned), session.login.clone(), order)
+    };
+    let redirected = addresses.first().is_some_and(|first| disconnect.alternate_servers.contains(first));
+    let mut schedule = ReconnectSchedule::new(
+        options.backoff,
+        options.connect_timeout,
+        addresses.len(),
+        redirected,
+        disconnect.retry_ms,
+        *rounds,
+    );
+
+    let connecting = async {
+        loop {
+            let round = schedule.next(fastrand::f64());
+            rt::sleep(round.delay).await;
+            let identity = Identity { name: name.as_deref(), login: login.as_ref() };
+            let attempt = |addr| connect_with_redirect(addr, identity, options, round).boxed();
+            let candidates = addresses.iter().map(String::as_str);
+            let failures = match race(candidates, round.stagger(), attempt, |_| false).await {
+                Ok(connection) => {
+                    *rounds = schedule.rounds();
+                    return Ok(connection);
+                }
+                Err(failures) => failures,
+            };
+            if let Some(error) = failures.iter().find_map(login_rejection) {
+                return Err(error.clone());
+            }
+            // The previous connection does not reserve the name, so another client holds it. Stop
+            // requesting it.
+            name = name.filter(|_| !failures.iter().any(is_name_error));
+            if let Some(error) = failures.last() {
+                log::debug!("reconnect failed: {error}");
+            }
+        }
+    }
+    .fuse();
+
+    let closed = shared.send_buffer.closed().fuse();
+    pin_mut!(connecting, closed);
+    select_biased! {
+        connection = connecting => connection.inspect_err(|error| give_up(shared, error)).map_err(Some),
+        () = closed => Err(None),
+    }
+}
+
+/// Closes the client after its login was rejected.
+fn give_up(shared: &Shared, error: &ProtocolError) {
+    shared.send_buffer.close(&error.to_string());
+    shared.session.lock().emit(Event::Rejected(error.clone()));
+}
+
+/// Returns the rejection if `error` is a failed login. Servers share their accounts, so one such
+/// rejection is conclusive when no server accepts the client.
+fn login_rejection(error: &Error) -> Option<&ProtocolError> {
+    match error {
+        Error::Rejected(rejection) if rejection.code == Code::NotAllowed => Some(rejection),
+        _ => None,
+    }
+}
+
+fn is_name_error(error: &Error) -> bool {
+    matches!(error, Error::Rejected(rejection) if matches!(rejection.code, Code::NameTaken | Code::BadName))
+}

@@ -1,0 +1,4 @@
+//! Clients for legacy protocols.
+
+pub mod persistent;
+

@@ -1,0 +1,482 @@
+//! Client state that outlives a connection: pending commands, subscriptions, services and event
+//! streams.
+//!
+//! The session is sans-I/O. The connection passes it each [`Incoming`] item and carries out the
+//! resulting [`Effects`].
+
+pub(crate) mod gaps;
+pub(crate) mod router;
+mod retry;
+
+pub(crate) use retry::Resend;
+
+use crate::transport::addresses::ClusterAddrs;
+use crate::error::Error;
+use crate::events::{self, Event};
+use crate::connection::line::{self, Line};
+use crate::connection::login::Login;
+use crate::connection::send_buffer::parse_checkpoint;
+use crate::queue::{Queue, Receiver};
+use crate::session::router::{SubscriptionId, Router};
+use futures::channel::oneshot;
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::protocol::event::{self, Closing, Incoming, Notice, Request};
+use hubbub_shared::protocol::reply::{HelloReply, SubscribedReply};
+use hubbub_shared::{Code, ProtocolError};
+use serde_json::value::RawValue;
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// The outcome of a command: its reply as raw JSON, or an error.
+pub(crate) type ReplyResult = Result<Box<RawValue>, Error>;
+
+#[derive(Debug)]
+pub(crate) struct Session {
+    pub(crate) router: Router,
+    hello: HelloReply,
+    /// The address of the current connection.
+    addr: String,
+    /// The local and peer socket addresses of the current connection.
+    pub(crate) socket_addrs: Option<(SocketAddr, SocketAddr)>,
+    /// The server name and run ID of the previous connection.
+    previous_server: String,
+    previous_origin: String,
+    /// Whether subscriptions receive the client's own messages.
+    echo: bool,
+    /// Server addresses advertised by the cluster.
+    pub(crate) cluster_addrs: ClusterAddrs,
+    /// Whether the user chose the name, which is then requested again after a reconnect.
+    has_explicit_name: bool,
+    /// Whether publishes carry idempotency keys and are buffered for resending until the hub
+    /// confirms them.
+    pub(crate) resends_publishes: bool,
+    /// The credentials for the next connection.
+    pub(crate) login: Option<Login>,
+    /// The most recently assigned command ID. The initial `hello` uses 0.
+    last_id: u64,
+    pending: HashMap<u64, PendingCommand>,
+    services: BTreeMap<String, Service>,
+    listeners: Vec<Arc<Queue<Event>>>,
+    /// The first event stream, which buffers events until the user requests it.
+    first_event_stream: Option<Receiver<Event>>,
+    /// The number of restore commands still awaiting a reply.
+    pending_restores: usize,
+    ended: bool,
+    /// The first rejection of an unacked command since the last flush.
+    unacked_error: Option<ProtocolError>,
+    /// Set once `close` has been sent, so that the disconnect is not reported as a failure.
+    pub(crate) is_closing: bool,
+}
+
+/// A command awaiting its reply.
+#[derive(Debug)]
+struct PendingCommand {
+    reply_tx: Option<oneshot::Sender<ReplyResult>>,
+    kind: CommandKind,
+    /// Whether the command restores a subscription or service after a reconnect.
+    is_restore: bool,
+    /// Set if the command can be resent after a `storage` error or a reconnect.
+    resend: Option<Resend>,
+}
+
+/// Determines how a command's reply affects the session.
+#[derive(Debug, Clone)]
+pub(crate) enum CommandKind {
+    /// The reply is only forwarded to the caller.
+    Other,
+    /// The reply confirms or ends a subscription.
+    Subscribe(SubscriptionId),
+    /// The reply confirms or ends a service.
+    Serve(String),
+}
+
+#[derive(Debug)]
+struct Service {
+    description: String,
+    queue: Arc<Queue<Request>>,
+}
+
+/// Actions that the connection must take after [`Session::handle`].
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    /// Lines to send.
+    pub(crate) lines: Vec<u8>,
+    /// Whether the last subscription or service has just been restored.
+    pub(crate) restored: bool,
+    /// The number of unacked lines that the hub has processed, if a checkpoint reply arrived.
+    pub(crate) checkpoint: Option<u64>,
+    /// The hub's closing event.
+    pub(crate) closing: Option<Closing>,
+    /// Whether a command failed with a `storage` error and must be retried.
+    pub(crate) needs_retry: bool,
+    /// A `storage` error without a command ID, caused by an unacked publish.
+    pub(crate) unacked_storage_error: Option<ProtocolError>,
+    /// The total size of the adopted publishes that have completed.
+    pub(crate) released_bytes: usize,
+}
+
+impl Session {
+    /// Creates a session from the reply to the client's first `hello`.
+    pub(crate) fn new(hello: HelloReply, has_explicit_name: bool, echo: bool) -> Self {
+        let (listener, first_event_stream) = events::event_queue();
+        Session {
+            router: Router::new(echo),
+            previous_server: hello.server.clone(),
+            previous_origin: String::new(),
+            echo,
+            hello,
+            addr: String::new(),
+            socket_addrs: None,
+            cluster_addrs: ClusterAddrs::default(),
+            has_explicit_name,
+            resends_publishes: false,
+            login: None,
+            last_id: 0,
+            pending: HashMap::new(),
+            services: BTreeMap::new(),
+            listeners: vec![listener],
+            first_event_stream: Some(first_event_stream),
+            pending_restores: 0,
+            ended: false,
+            unacked_error: None,
+            is_closing: false,
+        }
+    }
+
+    /// Returns the latest reply to `hello`, updated with the client's current name.
+    pub(crate) fn hello(&self) -> &HelloReply {
+        &self.hello
+    }
+
+    /// Returns the address that was dialed for the current connection.
+    pub(crate) fn addr(&self) -> &str {
+        &self.addr
+    }
+
+    /// Returns the name to request on the next connection.
+    pub(crate) fn requested_name(&self) -> Option<&str> {
+        self.has_explicit_name.then_some(self.hello.name.as_str())
+    }
+
+    /// Records a name chosen by the user.
+    pub(crate) fn rename(&mut self, name: String) {
+        self.hello.name = name;
+        self.has_explicit_name = true;
+    }
+
+    /// Records a successful login for reuse after a reconnect. The operator token, which has no
+    /// account, is not stored because it changes when the server restarts.
+    pub(crate) fn on_login(&mut self, hello: HelloReply, login: Login) {
+        self.login = Some(login).filter(|_| hello.account.is_some());
+        self.hello = hello;
+    }
+
+    /// Allocates a command ID.
+    pub(crate) fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    /// Registers a pending command. Must be called as the command is queued for sending.
+    pub(crate) fn add_pending(
+        &mut self,
+        id: u64,
+        reply_tx: oneshot::Sender<ReplyResult>,
+        kind: CommandKind,
+        resend: Option<Resend>,
+    ) {
+        self.pending.insert(id, PendingCommand { reply_tx: Some(reply_tx), kind, is_restore: false, resend });
+    }
+
+    /// Unregisters a command whose caller has stopped waiting. A `subscribe` that was completed
+    /// early stays registered until its reply arrives.
+    pub(crate) fn cancel_pending(&mut self, id: u64) {
+        if self.pending.get(&id).is_some_and(|pending| pending.reply_tx.is_some()) {
+            self.pending.remove(&id);
+        }
+    }
+
+    /// Registers a service. Returns `false` if it is already registered.
+    pub(crate) fn serve(&mut self, service: &str, description: &str, queue: Arc<Queue<Request>>) -> bool {
+        let is_new = !self.services.contains_key(service);
+        if is_new {
+            self.services.insert(service.to_owned(), Service { description: description.to_owned(), queue });
+        }
+        is_new
+    }
+
+    /// Unregisters a service. Returns `false` if it was not registered.
+    pub(crate) fn unserve(&mut self, service: &str, error: Option<&ProtocolError>) -> bool {
+        self.services.remove(service).map(|service| service.queue.end(error)).is_some()
+    }
+
+    /// Returns a new event stream. Only the first one includes earlier events.
+    pub(crate) fn event_stream(&mut self) -> Receiver<Event> {
+        self.first_event_stream.take().unwrap_or_else(|| {
+            let (listener, receiver) = events::event_queue();
+            if self.ended {
+                listener.end(None);
+            } else {
+                self.listeners.push(listener);
+            }
+            receiver
+        })
+    }
+
+    /// Sends an event to all event streams.
+    pub(crate) fn emit(&mut self, event: Event) {
+        self.listeners.retain(|listener| !listener.is_abandoned());
+        for listener in &self.listeners {
+            events::push(listener, event.clone());
+        }
+    }
+
+    /// Takes the first rejection of an unacked command since the previous call.
+    pub(crate) fn take_unacked_error(&mut self) -> Option<ProtocolError> {
+        self.unacked_error.take()
+    }
+
+    /// Handles an event or a reply from the hub.
+    pub(crate) fn handle(&mut self, incoming: Incoming, effects: &mut Effects) {
+        match incoming {
+            Incoming::Event(event::Event::Message(message)) => {
+                // Jobs are delivered even if this client published them.
+                if !self.echo && message.delivery.is_none() && self.is_own_replayed(&message) {
+                    return;
+                }
+                if let Some(gap) = self.router.deliver(message) {
+                    self.emit(Event::Gap(gap));
+                }
+                if let Some(id) = self.router.take_replay_started() {
+                    self.on_replay_started(id);
+                }
+            }
+            Incoming::Reply { re, result } => self.handle_reply(re.as_deref(), result, effects),
+            Incoming::Event(event::Event::Direct(direct)) => self.emit(Event::Direct(direct)),
+            Incoming::Event(event::Event::Request(request)) => self.handle_request(request, &mut effects.lines),
+            Incoming::Event(event::Event::Notice(notice)) => {
+                self.emit(Event::Notice(notice.clone()));
+                if notice.code == "access" {
+                    self.revoke(notice, &mut effects.lines);
+                }
+            }
+            Incoming::Event(event::Event::Closing(closing)) => {
+                self.emit(Event::Closing(closing.clone()));
+                effects.closing = Some(closing);
+            }
+            // Any byte counts as a heartbeat response, and the hub ignores blank lines.
+            Incoming::Event(event::Event::Ping) => effects.lines.push(b'\n'),
+            Incoming::Event(event::Event::Unknown(name)) => {
+                log::debug!("ignoring unknown event: {name}");
+            }
+        }
+    }
+
+    /// Ends the subscription or service named in an `access` notice.
+    fn revoke(&mut self, notice: Notice, lines: &mut Vec<u8>) {
+        let error = ProtocolError::new(Code::NotAllowed, notice.message);
+        if let Some(channel) = &notice.channel {
+            let unused = self.router.revoke(channel, &error);
+            if !unused.is_empty() {
+                lines.extend(line::unsubscribe(&unused, self.next_id()));
+            }
+        }
+        if let Some(service) = &notice.service {
+            self.unserve(service, Some(&error));
+        }
+    }
+
+    /// Returns `true` if `message` is a replay of one of this client's own messages.
+    ///
+    /// With echo disabled, the hub sends those only during a replay, that is, while a subscription
+    /// is unconfirmed. At other times, a message with this client's name comes from another
+    /// connection with the same name.
+    fn is_own_replayed(&self, message: &event::Message) -> bool {
+        message.from == self.hello.name
+            && (message.origin == self.hello.origin
+                || message.origin == self.previous_origin
+                || message.id.is_some_and(|id| id.position().is_some()))
+            && self.pending.values().any(|pending| matches!(pending.kind, CommandKind::Subscribe(_)))
+    }
+
+    /// Completes a pending `subscribe` as soon as its replay starts.
+    ///
+    /// The hub replies only after the last replayed message, so the caller must be able to consume
+    /// the stream before then.
+    fn on_replay_started(&mut self, id: SubscriptionId) {
+        let is_match = |pending: &&mut PendingCommand| matches!(pending.kind, CommandKind::Subscribe(other) if other == id);
+        let reply_tx = self.pending.values_mut().find(is_match).and_then(|pending| pending.reply_tx.take());
+        if let Some(reply_tx) = reply_tx {
+            drop(reply_tx.send(Ok(RawValue::NULL.to_owned())));
+        }
+    }
+
+    fn handle_reply(
+        &mut self,
+        re: Option<&RawValue>,
+        result: Result<Box<RawValue>, ProtocolError>,
+        effects: &mut Effects,
+    ) {
+        let Some(re) = re.filter(|re| re.get() != "null") else {
+            match result {
+                Err(error) if error.code == Code::Storage && self.resends_publishes => {
+                    effects.needs_retry = true;
+                    effects.unacked_storage_error.get_or_insert(error);
+                }
+                Err(error) => self.report(error),
+                Ok(_) => {}
+            }
+            return;
+        };
+
+        let Ok(id) = re.get().parse::<u64>() else {
+            effects.checkpoint = parse_checkpoint(re.get()).or(effects.checkpoint);
+            return;
+        };
+
+        // An unknown ID belongs to a command that has timed out.
+        let Some(mut pending) = self.pending.remove(&id) else { return };
+        if let (Some(resend), Err(error)) = (&mut pending.resend, &result) {
+            let should_retry = error.code == Code::Storage && resend.record_failure(error);
+            // A draining hub has not executed the command and is about to close the connection.
+            if should_retry || error.code == Code::Draining && resend.survives_disconnect {
+                effects.needs_retry |= should_retry;
+                self.pending.insert(id, pending);
+                return;
+            }
+        }
+
+        if let Some(bytes @ 1..) = pending.resend.as_ref().map(Resend::adopted_bytes) {
+            effects.released_bytes += bytes;
+            if let Err(error) = result {
+                self.report(error);
+            }
+            return;
+        }
+
+        match (&pending.kind, &result) {
+            (CommandKind::Other, _) => {}
+            (CommandKind::Subscribe(id), Ok(ok)) => self.router.confirm(*id, start_cursor(ok)),
+            (CommandKind::Subscribe(id), Err(error)) => self.unsubscribe(*id, Some(error), &mut effects.lines),
+            (CommandKind::Serve(_), Ok(_)) => {}
+            (CommandKind::Serve(service), Err(error)) => drop(self.unserve(service, Some(error))),
+        }
+
+        match pending.reply_tx {
+            Some(reply_tx) => drop(reply_tx.send(result.map_err(Error::Rejected))),
+            None => {
+                if let Err(error) = result {
+                    self.emit(Event::Rejected(error));
+                }
+                if pending.is_restore {
+                    self.pending_restores -= 1;
+                    effects.restored |= self.pending_restores == 0;
+                }
+            }
+        }
+    }
+
+    fn handle_request(&mut self, request: Request, lines: &mut Vec<u8>) {
+        let (request, reason) = match self.services.get(&request.service) {
+            None => (request, "the provider no longer offers this service"),
+            Some(service) => match service.queue.push(request) {
+                Ok(()) => return,
+                Err(request) => (request, "the provider has too many requests queued"),
+            },
+        };
+        lines.extend(line::respond_error(&request.request_id, reason, self.next_id()));
+    }
+
+    /// Removes a subscription, and writes an `unsubscribe` for its patterns that no other
+    /// subscription uses.
+    pub(crate) fn unsubscribe(&mut self, id: SubscriptionId, error: Option<&ProtocolError>, lines: &mut Vec<u8>) {
+        let unused = self.router.remove(id, error);
+        if !unused.is_empty() {
+            lines.extend(line::unsubscribe(&unused, self.next_id()));
+        }
+    }
+
+    /// Handles a lost connection. Fails all pending commands except those that will be resent.
+    pub(crate) fn on_disconnected(&mut self, reason: &str) {
+        let survives = |pending: &PendingCommand| pending.resend.as_ref().is_some_and(|resend| resend.survives_disconnect);
+        for (_, pending) in self.pending.extract_if(|_, pending| !survives(pending)) {
+            if let Some(reply_tx) = pending.reply_tx {
+                drop(reply_tx.send(Err(Error::disconnected(reason))));
+            }
+        }
+
+        self.pending_restores = 0;
+        self.router.on_disconnected(!self.is_closing);
+        if !self.is_closing {
+            self.emit(Event::Disconnected { reason: reason.to_owned() });
+        }
+    }
+
+    /// Switches to a new connection and writes the commands that restore subscriptions and
+    /// services. Returns `true` if there is nothing to restore.
+    pub(crate) fn restore(&mut self, hello: HelloReply, addr: &str, lines: &mut Vec<u8>) -> bool {
+        if let Some(requested) = self.requested_name().filter(|requested| *requested != hello.name) {
+            let message = format!("{requested} is taken on this server; renamed to {}", hello.name);
+            self.has_explicit_name = false;
+            self.emit(Event::Notice(Notice { code: "rename".into(), message, channel: None, service: None }));
+        }
+
+        self.cluster_addrs.update(&hello.servers);
+        self.addr = addr.to_owned();
+        let previous = std::mem::replace(&mut self.hello, hello);
+        self.previous_server = previous.server;
+        self.previous_origin = previous.origin;
+
+        let mut id = self.last_id;
+        let mut add_restore = |kind| {
+            id += 1;
+            self.pending.insert(id, PendingCommand { reply_tx: None, kind, is_restore: true, resend: None });
+            id
+        };
+        for (sub, patterns, membership, since) in self.router.restore_args() {
+            let line = Line::subscribe(patterns, membership, since);
+            lines.extend(line.finish(Some(add_restore(CommandKind::Subscribe(sub)))));
+        }
+        for (name, service) in &self.services {
+            lines.extend(Line::serve(name, &service.description).finish(Some(add_restore(CommandKind::Serve(name.clone())))));
+        }
+
+        self.pending_restores = (id - self.last_id) as usize;
+        self.last_id = id;
+        self.pending_restores == 0
+    }
+
+    /// Notifies all streams that the session has been restored.
+    pub(crate) fn on_reconnected(&mut self) {
+        self.router.on_restored();
+        self.emit(Event::Reconnected {
+            name: self.hello.name.clone(),
+            server: self.hello.server.clone(),
+            addr: self.addr.clone(),
+            previous_server: self.previous_server.clone(),
+        });
+    }
+
+    /// Ends all streams permanently. `error` is set if the hub rejected the client's login.
+    pub(crate) fn end(&mut self, error: Option<&ProtocolError>) {
+        self.ended = true;
+        self.pending.clear();
+        self.router.end(error);
+        for (_, service) in std::mem::take(&mut self.services) {
+            service.queue.end(error);
+        }
+        for listener in self.listeners.drain(..) {
+            listener.end(None);
+        }
+    }
+}
+
+/// Extracts the starting cursor from the reply to `subscribe`.
+pub(crate) fn start_cursor(reply: &RawValue) -> Option<Cursor> {
+    let SubscribedReply { id, position, .. } = serde_json::from_str(reply.get()).ok()?;
+    Some(Cursor { id: id?, position: position.map(|id| id.hlc) })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,799 @@
+//! Routes incoming messages to subscriptions, detects gaps, and tracks where to resume after a
+//! reconnect.
+//!
+//! The hub sends one copy of a message per connection, however many patterns match, so the router
+//! fans it out locally. The matching subscriptions are cached per channel.
+//!
+//! The replay after a reconnect may overlap messages that were already delivered. Each subscription
+//! tracks sequence numbers per channel and origin to discard these duplicates.
+
+use crate::events::{Delivery, Gap};
+use crate::session::gaps::{SeqTracker, SeqStatus};
+use crate::queue::Queue;
+use crate::client::since::Since;
+use crate::client::consumer::Membership;
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::protocol::event::Message;
+use hubbub_shared::names::{is_inbox, Pattern};
+use hubbub_shared::ProtocolError;
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+
+/// Capacity of the channel cache, equal to the hub's default channel limit. When it is full, the
+/// cache is cleared and gap detection restarts with each channel's next message.
+const MAX_CHANNELS: usize = 1 << 20;
+/// The maximum number of sequence counters, each for one subscription, channel and origin. Beyond
+/// this, only the latest origin of each channel is retained. Every server restart creates a new
+/// origin, so stale counters accumulate.
+const MAX_COUNTERS: usize = 2 * MAX_CHANNELS;
+/// The maximum number of separate gaps at the end of a full queue. Further gaps are merged.
+const MAX_GAPS: usize = 64;
+
+/// Identifies a subscription within one client.
+pub(crate) type SubscriptionId = u64;
+
+/// The arguments for restoring a subscription: its ID, patterns, group membership and resume point.
+type RestoreArgs<'a> = (SubscriptionId, &'a [Pattern], Option<&'a Membership>, Option<Since>);
+
+#[derive(Debug)]
+pub(crate) struct Router {
+    subscriptions: HashMap<SubscriptionId, SubscriptionState>,
+    channels: HashMap<Box<str>, ChannelRoute>,
+    /// An upper bound on the number of sequence counters: the last exact count plus those added
+    /// since.
+    counters: usize,
+    max_counters: usize,
+    /// Disabled when echo is off, because the client's own messages would appear as gaps.
+    detect_gaps: bool,
+    /// Subscriptions whose initial replay is in progress.
+    replaying: Vec<SubscriptionId>,
+    /// The subscription that most recently received a message of its initial replay.
+    replay_started: Option<SubscriptionId>,
+    /// The cursor shared by all live subscriptions.
+    live_cursor: Option<Cursor>,
+    /// The value of `live_cursor` when the connection was lost. Live subscriptions resume from
+    /// here.
+    resume_cursor: Option<Cursor>,
+    /// Whether subscriptions are still being restored after a disconnect.
+    is_restoring: bool,
+    /// The total number of replayed messages received.
+    replayed_count: u64,
+    /// The queues of lossless subscriptions that have filled up.
+    full_queues: Vec<Arc<Queue<Delivery>>>,
+}
+
+#[derive(Debug)]
+struct SubscriptionState {
+    patterns: Vec<Pattern>,
+    membership: Option<Membership>,
+    queue: Arc<Queue<Delivery>>,
+    stage: Stage,
+    /// The subscription receives only messages after this cursor.
+    start: Option<Cursor>,
+    /// Whether a full queue pauses reading from the hub instead of dropping messages.
+    is_lossless: bool,
+}
+
+#[derive(Debug, PartialEq)]
+enum Stage {
+    /// Not yet confirmed by the hub. Messages are ignored, because they may belong to an earlier
+    /// subscription and would set the wrong baseline for gap detection.
+    Unconfirmed,
+    /// Receiving history. After a reconnect, the replay resumes from this point.
+    Replaying(Since),
+    Live,
+}
+
+impl SubscriptionState {
+    fn has_pattern(&self, pattern: &str) -> bool {
+        self.patterns.iter().any(|own| own.as_str() == pattern)
+    }
+}
+
+/// The cached subscriptions that match one channel.
+#[derive(Debug, Default)]
+struct ChannelRoute {
+    targets: Vec<Target>,
+}
+
+/// A subscription's entry in a [`ChannelRoute`].
+#[derive(Debug)]
+struct Target {
+    id: SubscriptionId,
+    queue: Arc<Queue<Delivery>>,
+    /// `None` for consumer group members, which receive only some of the messages.
+    tracker: Option<SeqTracker>,
+    start: Option<Cursor>,
+    is_replaying: bool,
+    is_lossless: bool,
+}
+
+impl Router {
+    pub(crate) fn new(detect_gaps: bool) -> Self {
+        Router {
+            subscriptions: HashMap::new(),
+            channels: HashMap::new(),
+            counters: 0,
+            max_counters: MAX_COUNTERS,
+            detect_gaps,
+            replaying: Vec::new(),
+            replay_started: None,
+            live_cursor: None,
+            resume_cursor: None,
+            is_restoring: false,
+            replayed_count: 0,
+            full_queues: Vec::new(),
+        }
+    }
+
+    /// Adds a subscription. Without `since`, it receives nothing until it is confirmed. With
+    /// `since`, its patterns must not be used by any other subscription.
+    pub(crate) fn add(
+        &mut self,
+        id: SubscriptionId,
+        patterns: Vec<Pattern>,
+        membership: Option<Membership>,
+        since: Option<Since>,
+        queue: Arc<Queue<Delivery>>,
+    ) {
+        let stage = since.map_or(Stage::Unconfirmed, Stage::Replaying);
+        let sub = SubscriptionState { patterns, membership, queue, stage, start: None, is_lossless: since.is_some() };
+        if since.is_some() {
+            self.replaying.push(id);
+            for_each_matching(&mut self.channels, &sub.patterns, |channel| channel.add(id, &sub));
+        }
+        self.subscriptions.insert(id, sub);
+    }
+
+    /// Marks a subscription as confirmed by the hub, initially or after a reconnect. Subsequent
+    /// messages come after `start`.
+    pub(crate) fn confirm(&mut self, id: SubscriptionId, start: Option<Cursor>) {
+        let Some(sub) = self.subscriptions.get_mut(&id) else { return };
+        if std::mem::replace(&mut sub.stage, Stage::Live) == Stage::Unconfirmed {
+            sub.start = start;
+        }
+        self.replaying.retain(|other| *other != id);
+        if let Some(start) = start {
+            // The position applies to the whole connection, and moves backward if this subscription
+            // could not catch up.
+            self.live_cursor = Some(Cursor { id: Cursor::advance(self.live_cursor, start.id).id, ..start });
+        }
+        // Uncached channels are resolved when their next message arrives.
+        for_each_matching(&mut self.channels, &sub.patterns, |channel| channel.add(id, sub));
+    }
+
+    /// Removes a subscription and returns its patterns that no other subscription uses.
+    pub(crate) fn remove(&mut self, id: SubscriptionId, error: Option<&ProtocolError>) -> Vec<Pattern> {
+        let Some(sub) = self.subscriptions.remove(&id) else { return Vec::new() };
+        sub.queue.end(error);
+        self.replaying.retain(|other| *other != id);
+        for_each_matching(&mut self.channels, &sub.patterns, |channel| channel.targets.retain(|target| target.id != id));
+        if sub.patterns.iter().any(Pattern::has_wildcards) {
+            self.channels.retain(|_, channel| !channel.targets.is_empty());
+        } else {
+            for pattern in &sub.patterns {
+                if self.channels.get(pattern.as_str()).is_some_and(|channel| channel.targets.is_empty()) {
+                    self.channels.remove(pattern.as_str());
+                }
+            }
+        }
+        sub.patterns.into_iter().filter(|p| self.existing_membership(p).is_none()).collect()
+    }
+
+    /// Removes a revoked pattern from all subscriptions, and returns any other patterns that are
+    /// now unused.
+    ///
+    /// A subscription ends when it loses its last pattern. A lossless subscription ends
+    /// immediately, because its consumer has a single cursor, which the remaining patterns would
+    /// advance past the revoked pattern's messages.
+    pub(crate) fn revoke(&mut self, pattern: &str, error: &ProtocolError) -> Vec<Pattern> {
+        let mut unused = Vec::new();
+        let affected = self.subscriptions.iter().filter(|(_, sub)| sub.has_pattern(pattern));
+        for id in affected.map(|(id, _)| *id).collect::<Vec<_>>() {
+            let Some(sub) = self.subscriptions.get_mut(&id) else { continue };
+            sub.patterns.retain(|own| own.as_str() != pattern);
+            if sub.patterns.is_empty() || sub.is_lossless {
+                unused.extend(self.remove(id, Some(error)));
+            }
+        }
+        if let Ok(pattern) = Pattern::parse(pattern) {
+            // Invalidate the cache entries of the matching channels.
+            self.channels.retain(|name, _| !pattern.matches(name));
+        }
+        unused
+    }
+
+    /// Returns the group membership of the existing subscription to `pattern`, or `None` if there
+    /// is no such subscription.
+    pub(crate) fn existing_membership(&self, pattern: &Pattern) -> Option<Option<&Membership>> {
+        let mut subs = self.subscriptions.values();
+        subs.find(|sub| sub.patterns.contains(pattern)).map(|sub| sub.membership.as_ref())
+    }
+
+    /// Returns the arguments for restoring every subscription on a new connection.
+    ///
+    /// Subscriptions in their initial replay come last, so that messages replayed to them alone
+    /// cannot mask messages that the others missed.
+    pub(crate) fn restore_args(&self) -> Vec<RestoreArgs<'_>> {
+        let since = |sub: &SubscriptionState| match sub.stage {
+            Stage::Unconfirmed => None,
+            Stage::Replaying(since) => Some(since),
+            Stage::Live => self.resume_cursor.map(Since::from),
+        };
+        let subs = self.subscriptions.iter();
+        let mut args: Vec<_> =
+            subs.map(|(id, sub)| (*id, sub.patterns.as_slice(), sub.membership.as_ref(), since(sub))).collect();
+        args.sort_by_key(|(id, ..)| (self.replaying.contains(id), *id));
+        args
+    }
+
+    /// Delivers a message to the matching subscriptions. Returns the preceding gap, if any.
+    pub(crate) fn deliver(&mut self, message: Message) -> Option<Gap> {
+        if message.delivery.is_some() {
+            self.deliver_job(message);
+            return None;
+        }
+
+        if self.counters >= self.max_counters {
+            self.prune_counters();
+        }
+        let replay_target = if self.replaying.is_empty() { None } else { self.advance_replay(&message) };
+        if let Some(id) = message.id.filter(|_| replay_target.is_none()) {
+            self.live_cursor = Some(Cursor::advance(self.live_cursor, id));
+        }
+        self.replayed_count += u64::from(replay_target.is_some() || self.is_restoring);
+
+        if !self.channels.contains_key(message.channel.as_str()) {
+            let mut channel = ChannelRoute::default();
+            for (id, sub) in &self.subscriptions {
+                if sub.stage != Stage::Unconfirmed && sub.patterns.iter().any(|p| p.matches(&message.channel)) {
+                    channel.add(*id, sub);
+                }
+            }
+            if channel.targets.is_empty() {
+                // The message was in flight when its subscription ended, or the subscription is
+                // unconfirmed.
+                return None;
+            }
+            if self.channels.len() >= MAX_CHANNELS {
+                self.channels.clear();
+            }
+            self.channels.insert(message.channel.as_str().into(), channel);
+        }
+
+        let channel = self.channels.get_mut(message.channel.as_str()).expect("inserted above");
+        let (mut first_gap, mut last) = (None, None);
+        for target in &mut channel.targets {
+            let is_recipient = match replay_target {
+                Some(id) => target.id == id,
+                None if target.is_replaying => false,
+                None if self.is_restoring => {
+                    target.accepts_replayed(&message, self.resume_cursor, &self.subscriptions)
+                }
+                None => true,
+            };
+            if !is_recipient {
+                continue;
+            }
+            if let Some(tracker) = &mut target.tracker {
+                let origins_before = tracker.len();
+                let status = tracker.record(&message.origin, message.seq, message.id.and_then(|id| id.position()));
+                self.counters += tracker.len() - origins_before;
+                match status {
+                    SeqStatus::Duplicate => continue,
+                    SeqStatus::Gap(missed) if self.detect_gaps && !is_inbox(&message.channel) => {
+                        let gap = gap_before(&message, missed);
+                        push_gap(&target.queue, gap.clone());
+                        first_gap.get_or_insert(gap);
+                    }
+                    SeqStatus::InOrder | SeqStatus::Gap(_) => {}
+                }
+            }
+            // Push one target behind, so that the last recipient takes the message without a clone.
+            let target: &Target = target;
+            if let Some(previous) = last.replace(target) {
+                push(previous, message.clone(), &mut self.full_queues);
+            }
+        }
+        if let Some(target) = last {
+            push(target, message, &mut self.full_queues);
+        }
+        first_gap
+    }
+
+    /// Returns the subscription whose initial replay `message` belongs to, if any, and advances its
+    /// resume point.
+    ///
+    /// The message's pattern identifies the subscription, because no other subscription shares its
+    /// patterns.
+    fn advance_replay(&mut self, message: &Message) -> Option<SubscriptionId> {
+        let pattern = matched_pattern(message);
+        for id in &self.replaying {
+            let Some(sub) = self.subscriptions.get_mut(id).filter(|sub| sub.has_pattern(pattern)) else { continue };
+            if let (Stage::Replaying(since), Some(id)) = (&mut sub.stage, message.id) {
+                *since = since.advance(id);
+            }
+            self.replay_started = Some(*id);
+            return Some(*id);
+        }
+        None
+    }
+
+    /// Takes the subscription that has received a message of its initial replay since the previous
+    /// call.
+    pub(crate) fn take_replay_started(&mut self) -> Option<SubscriptionId> {
+        self.replay_started.take()
+    }
+
+    /// Returns the total number of replayed messages, as a measure of progress.
+    pub(crate) fn replayed_count(&self) -> u64 {
+        self.replayed_count
+    }
+
+    /// Takes the queues that must drain before reading from the hub continues.
+    pub(crate) fn take_full_queues(&mut self) -> Vec<Arc<Queue<Delivery>>> {
+        std::mem::take(&mut self.full_queues)
+    }
+
+    /// Delivers a job. If no subscription accepts it, the hub redelivers it.
+    fn deliver_job(&self, message: Message) {
+        let accepts = |sub: &&SubscriptionState| sub.is_job_consumer() && sub.has_pattern(matched_pattern(&message));
+        if let Some(sub) = self.subscriptions.values().find(accepts) {
+            let _ = sub.queue.push(Delivery::Message(message));
+        }
+    }
+
+    /// Recounts the sequence counters and, if more than half of the limit is in use, retains only
+    /// the latest origin of each channel. The amortized cost per message is negligible.
+    fn prune_counters(&mut self) {
+        let count = |channels: &HashMap<_, ChannelRoute>| {
+            let targets = channels.values().flat_map(|channel| &channel.targets);
+            targets.filter_map(|target| target.tracker.as_ref()).map(SeqTracker::len).sum()
+        };
+        self.counters = count(&self.channels);
+        if self.counters > self.max_counters / 2 {
+            let targets = self.channels.values_mut().flat_map(|channel| &mut channel.targets);
+            targets.filter_map(|target| target.tracker.as_mut()).for_each(SeqTracker::retain_latest);
+            self.counters = count(&self.channels);
+        }
+    }
+
+    /// Saves the resume cursor after a disconnect. If `notify` is set, queues
+    /// [`Delivery::Disconnected`] for every subscription.
+    pub(crate) fn on_disconnected(&mut self, notify: bool) {
+        // If the previous restore was interrupted, some subscriptions still need the old cursor.
+        if !std::mem::replace(&mut self.is_restoring, true) {
+            self.resume_cursor = self.live_cursor;
+        }
+        if notify {
+            self.notify_all(false);
+        }
+    }
+
+    /// Finishes the restore and queues [`Delivery::Reconnected`] for every subscription.
+    pub(crate) fn on_restored(&mut self) {
+        self.is_restoring = false;
+        self.notify_all(true);
+    }
+
+    fn notify_all(&self, connected: bool) {
+        for sub in self.subscriptions.values() {
+            sub.queue.edit_markers(|items| push_connection_state(items, connected));
+        }
+    }
+
+    /// Ends every subscription.
+    pub(crate) fn end(&mut self, error: Option<&ProtocolError>) {
+        for (_, sub) in self.subscriptions.drain() {
+            sub.queue.end(error);
+        }
+        self.channels.clear();
+        self.replaying.clear();
+    }
+}
+
+impl SubscriptionState {
+    fn is_job_consumer(&self) -> bool {
+        self.membership.as_ref().is_some_and(|membership| membership.config.is_some())
+    }
+}
+
+impl ChannelRoute {
+    /// Adds a subscription, or updates its replay state if it is already present.
+    fn add(&mut self, id: SubscriptionId, sub: &SubscriptionState) {
+        if sub.is_job_consumer() {
+            return;
+        }
+        let is_replaying = matches!(sub.stage, Stage::Replaying(_));
+        match self.targets.iter_mut().find(|target| target.id == id) {
+            Some(target) => target.is_replaying = is_replaying,
+            None => self.targets.push(Target {
+                id,
+                queue: sub.queue.clone(),
+                tracker: sub.membership.is_none().then(SeqTracker::default),
+                start: sub.start,
+                is_replaying,
+                is_lossless: sub.is_lossless,
+            }),
+        }
+    }
+}
+
+impl Target {
+    /// Returns `true` if a message that arrives during a restore should be delivered to this
+    /// subscription.
+    ///
+    /// The replay for one subscription may include messages that predate another, or that were
+    /// delivered to other members of a group.
+    fn accepts_replayed(
+        &self,
+        message: &Message,
+        resume_cursor: Option<Cursor>,
+        subscriptions: &HashMap<SubscriptionId, SubscriptionState>,
+    ) -> bool {
+        // Each server publishes system events independently, so sequence numbers cannot deduplicate
+        // them. Use the resume cursor instead.
+        let mut starts = self.start.into_iter().chain(resume_cursor.filter(|_| message.channel.starts_with('$')));
+        match self.tracker {
+            Some(_) => message.id.is_none_or(|id| starts.all(|start| start.precedes(id))),
+            None => subscriptions.get(&self.id).is_some_and(|sub| sub.has_pattern(matched_pattern(message))),
+        }
+    }
+}
+
+/// Returns the pattern that the message matched.
+fn matched_pattern(message: &Message) -> &str {
+    message.via.as_deref().unwrap_or(&message.channel)
+}
+
+/// Calls `f` for every cached channel that matches one of `patterns`.
+fn for_each_matching(
+    channels: &mut HashMap<Box<str>, ChannelRoute>,
+    patterns: &[Pattern],
+    mut f: impl FnMut(&mut ChannelRoute),
+) {
+    for pattern in patterns {
+        if pattern.has_wildcards() {
+            for (_, channel) in channels.iter_mut().filter(|(name, _)| pattern.matches(name)) {
+                f(channel);
+            }
+        } else if let Some(channel) = channels.get_mut(pattern.as_str()) {
+            f(channel);
+        }
+    }
+}
+
+fn gap_before(message: &Message, missed: u64) -> Gap {
+    Gap { channel: message.channel.clone(), origin: message.origin.clone(), missed }
+}
+
+fn push(target: &Target, message: Message, full_queues: &mut Vec<Arc<Queue<Delivery>>>) {
+    if target.is_lossless {
+        if target.queue.force_push(Delivery::Message(message)) && !full_queues.iter().any(|q| Arc::ptr_eq(q, &target.queue))
+        {
+            full_queues.push(target.queue.clone());
+        }
+    } else if let Err(Delivery::Message(message)) = target.queue.push(Delivery::Message(message)) {
+        push_gap(&target.queue, gap_before(&message, 1));
+    }
+}
+
+/// Appends a gap to a queue regardless of capacity, merging it with a trailing gap if possible.
+fn push_gap(queue: &Queue<Delivery>, gap: Gap) {
+    queue.edit_markers(|items| {
+        let mut gaps = 0;
+        for item in items.iter_mut().rev().take(MAX_GAPS) {
+            match item {
+                Delivery::Gap(existing) if existing.channel == gap.channel && existing.origin == gap.origin => {
+                    existing.missed += gap.missed;
+                    return;
+                }
+                Delivery::Gap(_) => gaps += 1,
+                _ => break,
+            }
+        }
+        match items.back_mut() {
+            Some(Delivery::Gap(existing)) if gaps == MAX_GAPS => {
+                let missed = existing.missed + gap.missed;
+                *existing = Gap { channel: ">".into(), origin: String::new(), missed };
+            }
+            _ => items.push_back(Delivery::Gap(gap)),
+        }
+    });
+}
+
+/// Appends a connection state change. Consecutive unread interruptions are coalesced, so that they
+/// do not accumulate for a stalled consumer.
+fn push_connection_state(items: &mut VecDeque<Delivery>, connected: bool) {
+    let mut tail = items.iter().rev();
+    match (connected, tail.next(), tail.next()) {
+        (false, Some(Delivery::Disconnected), _) => {}
+        (false, Some(Delivery::Reconnected), Some(Delivery::Disconnected)) => {
+            items.pop_back();
+        }
+        (false, ..) => items.push_back(Delivery::Disconnected),
+        (true, ..) => items.push_back(Delivery::Reconnected),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use crate::queue::{queue, Receiver};
+    use crate::client::consumer::ConsumerConfig;
+    use futures::{FutureExt, StreamExt};
+    use hubbub_shared::message::id::MessageId;
+
+    fn message(channel: &str, origin: &str, seq: u64) -> Message {
+        let json = format!(
+            r#"{{"channel":"{channel}","from":"bob","seq":{seq},"origin":"{origin}","at":"now","data":1}}"#
+        );
+        serde_json::from_str(&json).unwrap()
+    }
+
+    fn subscribe(router: &mut Router, id: SubscriptionId, patterns: &[&str], group: Option<&str>) -> Receiver<Delivery> {
+        let (sender, receiver) = queue(6, 1 << 20);
+        let patterns: Vec<_> = patterns.iter().map(|p| Pattern::parse(p).unwrap()).collect();
+        let membership = group.map(|group| Membership { group: group.to_owned(), config: None });
+        router.add(id, patterns, membership, None, sender);
+        router.confirm(id, None);
+        receiver
+    }
+
+    /// Drains the queued deliveries as strings such as `ops 3`, `gap ops 2`, `off` and `on`.
+    fn received(receiver: &mut Receiver<Delivery>) -> Vec<String> {
+        std::iter::from_fn(|| receiver.next().now_or_never().flatten())
+            .map(|delivery| match delivery {
+                Delivery::Message(m) => format!("{} {}", m.channel, m.seq),
+                Delivery::Gap(g) => format!("gap {} {}", g.channel, g.missed),
+                Delivery::Disconnected => "off".into(),
+                Delivery::Reconnected => "on".into(),
+            })
+            .collect()
+    }
+
+    #[test]
+    fn message_reaches_every_matching_subscription_once() {
+        let mut router = Router::new(true);
+        let mut exact = subscribe(&mut router, 1, &["ops.eu"], None);
+        let mut wild = subscribe(&mut router, 2, &["ops.*", "ops.>"], None);
+        let mut other = subscribe(&mut router, 3, &["deploys"], None);
+        router.deliver(message("ops.eu", "a", 1));
+        router.deliver(message("ops.us", "a", 1));
+        assert_eq!(received(&mut exact), ["ops.eu 1"]);
+        assert_eq!(received(&mut wild), ["ops.eu 1", "ops.us 1"]);
+        assert!(received(&mut other).is_empty());
+    }
+
+    #[test]
+    fn gaps_are_reported_and_duplicates_dropped() {
+        let mut router = Router::new(true);
+        let mut sub = subscribe(&mut router, 1, &[">"], None);
+        assert_eq!(router.deliver(message("ops", "a", 5)), None);
+        let gap = router.deliver(message("ops", "a", 8)).unwrap();
+        assert_eq!((gap.channel.as_str(), gap.origin.as_str(), gap.missed), ("ops", "a", 2));
+        router.deliver(message("ops", "a", 8));
+        assert_eq!(received(&mut sub), ["ops 5", "gap ops 2", "ops 8"]);
+    }
+
+    #[test]
+    fn reconnect_reports_gap_only_if_messages_were_missed() {
+        let mut router = Router::new(true);
+        let mut sub = subscribe(&mut router, 1, &["ops"], None);
+        router.deliver(message("ops", "a", 1));
+        router.on_disconnected(true);
+        router.on_restored();
+        router.deliver(message("ops", "a", 4));
+        assert_eq!(received(&mut sub), ["ops 1", "off", "on", "gap ops 2", "ops 4"]);
+        router.deliver(message("ops", "a-restarted", 1));
+        assert_eq!(received(&mut sub), ["ops 1"]);
+        for connected in [false, true, false, true, false] {
+            if connected {
+                router.on_restored()
+            } else {
+                router.on_disconnected(true)
+            }
+        }
+        assert_eq!(received(&mut sub), ["off"], "unread interruptions are merged");
+    }
+
+    #[test]
+    fn sequence_tracking_continues_on_another_server() {
+        let mut router = Router::new(true);
+        let (mut one, mut two) =
+            (subscribe(&mut router, 1, &["ops"], None), subscribe(&mut router, 2, &[">"], None));
+        for (origin, seq) in [("alpha", 1), ("beta", 7)] {
+            router.deliver(message("ops", origin, seq));
+        }
+        assert_eq!((received(&mut one).len(), received(&mut two).len()), (2, 2));
+        router.on_disconnected(true);
+        router.on_restored();
+        for (origin, seq) in [("beta", 7), ("beta", 8), ("alpha", 4)] {
+            router.deliver(message("ops", origin, seq));
+        }
+        for sub in [&mut one, &mut two] {
+            assert_eq!(received(sub), ["off", "on", "ops 8", "gap ops 2", "ops 4"]);
+        }
+    }
+
+    #[test]
+    fn stale_origins_are_pruned() {
+        let mut router = Router::new(true);
+        let mut sub = subscribe(&mut router, 1, &[">"], None);
+        router.max_counters = 100;
+        for incarnation in 0..50 {
+            for channel in 0..10 {
+                router.deliver(message(&format!("c{channel}"), &format!("alpha-{incarnation}"), 1));
+            }
+            let targets = router.channels.values().flat_map(|channel| &channel.targets);
+            let counters: usize = targets.map(|target| target.tracker.as_ref().unwrap().len()).sum();
+            assert!(counters <= 100 && counters <= router.counters, "{counters} of {}", router.counters);
+        }
+        received(&mut sub);
+        router.deliver(message("c3", "alpha-49", 3));
+        assert_eq!(received(&mut sub), ["gap c3 1", "c3 3"], "live origins are still tracked");
+    }
+
+    #[test]
+    fn group_members_report_no_gaps() {
+        let mut router = Router::new(true);
+        let mut member = subscribe(&mut router, 1, &["jobs"], Some("workers"));
+        assert_eq!(router.deliver(message("jobs", "a", 1)), None);
+        assert_eq!(router.deliver(message("jobs", "a", 9)), None);
+        assert_eq!(received(&mut member), ["jobs 1", "jobs 9"]);
+        let mut ungrouped = subscribe(&mut router, 2, &["jobs"], None);
+        router.deliver(message("jobs", "a", 20));
+        router.deliver(message("jobs", "a", 22));
+        assert_eq!(received(&mut ungrouped), ["jobs 20", "gap jobs 1", "jobs 22"]);
+        assert_eq!(received(&mut member), ["jobs 20", "jobs 22"]);
+    }
+
+    #[test]
+    fn job_is_routed_by_matched_pattern() {
+        let mut router = Router::new(true);
+        let mut add = |id, pattern: &str| {
+            let (sender, receiver) = queue(6, 1 << 20);
+            let membership = Membership { group: format!("group-{id}"), config: Some(ConsumerConfig::default()) };
+            router.add(id, vec![Pattern::parse(pattern).unwrap()], Some(membership), None, sender);
+            router.confirm(id, None);
+            receiver
+        };
+        let (mut wild, mut exact) = (add(1, "jobs.*"), add(2, "jobs.a"));
+        for (seq, via) in [(1, Some("jobs.*")), (2, None), (3, None), (4, Some("jobs.*"))] {
+            let (via, delivery) = (via.map(str::to_owned), Some(format!("{seq:08x}")));
+            router.deliver(Message { via, delivery, ..message("jobs.a", "a", seq) });
+        }
+        assert_eq!(received(&mut wild), ["jobs.a 1", "jobs.a 4"]);
+        assert_eq!(received(&mut exact), ["jobs.a 2", "jobs.a 3"]);
+    }
+
+    #[test]
+    fn unconfirmed_subscription_ignores_messages() {
+        let mut router = Router::new(true);
+        drop(subscribe(&mut router, 1, &["ops"], None));
+        router.deliver(message("ops", "a", 1));
+        assert_eq!(router.remove(1, None), [Pattern::parse("ops").unwrap()]);
+        assert!(router.channels.is_empty());
+        let (sender, mut receiver) = queue(4, 1 << 20);
+        router.add(2, vec![Pattern::parse("ops").unwrap()], None, None, sender);
+        router.deliver(message("ops", "a", 2));
+        router.confirm(2, None);
+        router.deliver(message("ops", "a", 7));
+        assert_eq!(received(&mut receiver), ["ops 7"]);
+    }
+
+    #[test]
+    fn pattern_is_released_with_its_last_subscription() {
+        let mut router = Router::new(true);
+        let _first = subscribe(&mut router, 1, &["ops", "deploys"], None);
+        let _second = subscribe(&mut router, 2, &["ops"], None);
+        assert_eq!(router.remove(1, None), [Pattern::parse("deploys").unwrap()]);
+        assert_eq!(router.remove(2, None), [Pattern::parse("ops").unwrap()]);
+        assert!(router.remove(2, None).is_empty());
+    }
+
+    #[test]
+    fn queue_overflow_is_reported_as_gap() {
+        let mut router = Router::new(true);
+        let mut sub = subscribe(&mut router, 1, &[">"], None);
+        for seq in 1..=10 {
+            router.deliver(message("ops", "a", seq));
+        }
+        assert_eq!(received(&mut sub), ["ops 1", "ops 2", "ops 3", "ops 4", "ops 5", "ops 6", "gap ops 4"]);
+        router.deliver(message("ops", "a", 11));
+        assert_eq!(received(&mut sub), ["ops 11"]);
+        for n in 0..500 {
+            router.deliver(message(&format!("c{n}"), "a", 1));
+        }
+        let received = received(&mut sub);
+        assert_eq!(received.len(), 6 + MAX_GAPS);
+        assert_eq!(received.last().unwrap(), &format!("gap > {}", 494 - (MAX_GAPS - 1)));
+    }
+
+    #[test]
+    fn gap_detection_is_disabled_without_echo() {
+        let mut router = Router::new(false);
+        let mut sub = subscribe(&mut router, 1, &["ops"], None);
+        router.deliver(message("ops", "a", 1));
+        assert_eq!(router.deliver(message("ops", "a", 3)), None);
+        router.deliver(message("ops", "a", 3));
+        assert_eq!(received(&mut sub), ["ops 1", "ops 3"]);
+    }
+
+    /// Returns a message on `ops` that has an ID and matched `pattern`.
+    fn with_id(hlc: u64, server: u16, pattern: &str, seq: u64) -> Message {
+        let id = Some(MessageId { hlc, server });
+        let via = (pattern != "ops").then(|| pattern.to_owned());
+        Message { id, via, ..message("ops", if server == 1 { "a" } else { "b" }, seq) }
+    }
+
+    #[test]
+    fn subscription_resumes_from_cursor_after_reconnect() {
+        let mut router = Router::new(true);
+        let mut ops = subscribe(&mut router, 1, &["ops"], None);
+        let since = |router: &Router| router.restore_args()[0].3.map(|since| since.to_string());
+        assert_eq!(since(&router), None, "a hub without ids");
+        let id = |hlc| MessageId { hlc, server: 1 };
+        router.confirm(1, Some(id(10).into()));
+        router.on_disconnected(true);
+        assert_eq!(since(&router), Some(id(10).to_string()));
+        router.on_restored();
+        router.deliver(with_id(20, 1, "ops", 1));
+        router.deliver(with_id(15, 2, "ops", 7));
+        router.on_disconnected(true);
+        assert_eq!(since(&router), Some(id(20).to_string()));
+        assert_eq!(received(&mut ops), ["off", "on", "ops 1", "ops 7", "off"]);
+        // The replay overlaps, and the connection is lost again before the restore completes.
+        for (hlc, server, seq) in [(15, 2, 7), (18, 2, 8), (21, 1, 2)] {
+            router.deliver(with_id(hlc, server, "ops", seq));
+        }
+        router.on_disconnected(true);
+        assert_eq!(since(&router), Some(id(20).to_string()));
+        assert_eq!(received(&mut ops), ["ops 8", "ops 2", "off"]);
+    }
+
+    #[test]
+    fn replay_skips_messages_older_than_subscription() {
+        let mut router = Router::new(true);
+        let (sender, mut ops) = queue(6, 1 << 20);
+        router.add(1, vec![Pattern::parse("ops").unwrap()], None, None, sender);
+        router.confirm(1, Some(MessageId { hlc: 10, server: 1 }.into()));
+        let mut jobs = subscribe(&mut router, 2, &["ops"], Some("workers"));
+        router.on_disconnected(false);
+        router.deliver(with_id(9, 2, ">", 1));
+        router.deliver(with_id(11, 2, ">", 2));
+        assert_eq!(received(&mut ops), ["ops 2"]);
+        assert!(received(&mut jobs).is_empty(), "another member may have received it");
+    }
+
+    #[test]
+    fn initial_replay_is_exclusive_and_applies_backpressure() {
+        let mut router = Router::new(true);
+        let mut live = subscribe(&mut router, 1, &["ops"], None);
+        router.deliver(with_id(100, 1, "ops", 100));
+        let (sender, mut replaying) = queue(2, 1 << 20);
+        let hour = Since::from(std::time::Duration::from_secs(3600));
+        router.add(2, vec![Pattern::parse(">").unwrap()], None, Some(hour), sender);
+        assert_eq!(router.take_replay_started(), None);
+        router.deliver(with_id(50, 1, ">", 50));
+        assert_eq!((router.take_replay_started(), router.take_replay_started(), router.replayed_count()), (Some(2), None, 1));
+        router.deliver(with_id(101, 1, "ops", 101));
+        assert!(router.take_full_queues().is_empty());
+        for seq in 51..=101 {
+            router.deliver(with_id(seq, 1, ">", seq));
+        }
+        assert_eq!((router.take_full_queues().len(), router.take_full_queues().len()), (1, 0));
+        router.on_disconnected(false);
+        let since: Vec<_> =
+            router.restore_args().iter().map(|(id, _, _, since)| (*id, since.unwrap().to_string())).collect();
+        let id = MessageId { hlc: 101, server: 1 }.to_string();
+        assert_eq!(since, [(1, id.clone()), (2, id)]);
+        router.on_restored();
+        router.confirm(2, None);
+        router.deliver(with_id(102, 1, "ops", 102));
+        assert_eq!(received(&mut live), ["ops 100", "ops 101", "on", "ops 102"]);
+        let expected = (50..=101).map(|seq| format!("ops {seq}")).chain(["on".into(), "ops 102".into()]);
+        assert_eq!(received(&mut replaying), expected.collect::<Vec<_>>());
+    }
+}

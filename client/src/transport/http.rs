@@ -1,0 +1,262 @@
+//! A minimal HTTP client for the WebSocket handshake and attachment uploads. Each request uses its
+//! own connection.
+
+use crate::transport::addresses::{HTTP, HTTPS, TLS};
+use crate::error::Error;
+use crate::connection::login::Login;
+use crate::options::Options;
+use crate::transport::tls::{self, Stream};
+use base64::prelude::{Engine, BASE64_STANDARD};
+use futures::future::{self, Either};
+use futures::{AsyncReadExt, AsyncWriteExt};
+use hubbub_shared::message::notification::Attachment;
+use hubbub_shared::{Code, ProtocolError};
+use serde::Deserialize;
+use std::io::{self, ErrorKind};
+use std::pin::pin;
+use tungstenite::handshake::derive_accept_key;
+
+/// The maximum response size in bytes. The hub's responses are under 2 KiB, but proxies add
+/// headers.
+const MAX_RESPONSE: usize = 64 << 10;
+/// The maximum number of header fields in a response.
+const MAX_FIELDS: usize = 100;
+
+/// Performs the WebSocket opening handshake (RFC 6455 §4.1) and returns any bytes read beyond it.
+pub(crate) async fn upgrade(stream: &Stream, addr: &str) -> Result<Vec<u8>, Error> {
+    let key = BASE64_STANDARD.encode(fastrand::u128(..).to_ne_bytes());
+    let head = format!(
+        "GET /v1/connect HTTP/1.1\r\nHost: {}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+         Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {key}\r\n\r\n",
+        authority(addr)
+    );
+    let response = exchange(stream, addr, &head, &[]).await?;
+    if response.status != 101 {
+        return Err(response.into_error(addr));
+    }
+    if let Some(field) = response.invalid_handshake_field(&key) {
+        let source = io::Error::other(format!("the WebSocket handshake failed: wrong or missing {field}"));
+        return Err(Error::Connect { addr: addr.to_owned(), source });
+    }
+    Ok(response.body)
+}
+
+/// Uploads an attachment for `channel` to the hub at `addr`.
+pub(crate) async fn upload(
+    addr: &str,
+    options: &Options,
+    channel: &str,
+    name: &str,
+    content: &[u8],
+) -> Result<Attachment, Error> {
+    #[derive(Deserialize)]
+    struct Uploaded {
+        attachment: Attachment,
+    }
+
+    let query = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs([("for", channel), ("filename", name)])
+        .finish();
+    let mut login = options.login.clone();
+    loop {
+        let credentials = match &login {
+            None => String::new(),
+            Some(Login::Token(token)) => basic_auth("", token),
+            Some(Login::Password { name, password }) => basic_auth(name, password),
+        };
+        // HTTP/1.0 rules out a chunked response.
+        let head = format!(
+            "PUT /v1/file?{query} HTTP/1.0\r\nHost: {}\r\nContent-Length: {}\r\n{credentials}\r\n",
+            authority(addr),
+            content.len()
+        );
+        let stream = tls::connect_socket(addr, &options.servers, &options.tls).await?;
+        let addrs = stream.addrs();
+        let response = exchange(&stream, addr, &head, content).await?;
+        if response.status == 200 {
+            let parsed = serde_json::from_slice::<Uploaded>(&response.body);
+            return parsed.map(|uploaded| uploaded.attachment).map_err(|error| Error::BadReply(format!("upload: {error}")));
+        }
+
+        let fallback = options
+            .fallback_token
+            .as_ref()
+            .filter(|_| login.is_none() && matches!(response.status, 401 | 403));
+        match fallback.zip(addrs).and_then(|(source, (local, peer))| (source.0)(local, peer)) {
+            Some(token) => login = Some(Login::Token(token)),
+            None => return Err(response.into_error(addr)),
+        }
+    }
+}
+
+/// Returns a Basic `Authorization` header line (RFC 7617). With an empty name, the hub treats the
+/// secret as a token.
+fn basic_auth(name: &str, secret: &str) -> String {
+    format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{name}:{secret}")))
+}
+
+/// Returns the value of the `Host` header for an address.
+fn authority(addr: &str) -> &str {
+    let strip = |scheme, default_port| {
+        addr.strip_prefix(scheme).map(|rest: &str| rest.strip_suffix(default_port).unwrap_or(rest))
+    };
+    strip(HTTPS, ":443").or(strip(HTTP, ":80")).or(addr.strip_prefix(TLS)).unwrap_or(addr)
+}
+
+struct Response {
+    status: u16,
+    /// The names and values of the header fields.
+    fields: Vec<(String, String)>,
+    /// The bytes received after the head. At least `Content-Length` bytes, if that header is
+    /// present.
+    body: Vec<u8>,
+}
+
+impl Response {
+    /// Returns the values of the header fields with this name.
+    fn values<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        self.fields
+            .iter()
+            .filter(|(field, _)| field.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.trim())
+    }
+
+    /// Returns the name of a header field that requires the client to fail the connection (RFC 6455
+    /// §4.1).
+    fn invalid_handshake_field(&self, key: &str) -> Option<&'static str> {
+        let has_token = |name, token| {
+            self.values(name)
+                .flat_map(|list| list.split(','))
+                .any(|item| item.trim().eq_ignore_ascii_case(token))
+        };
+        let accept = derive_accept_key(key.as_bytes());
+        let checks = [
+            ("Upgrade", has_token("Upgrade", "websocket")),
+            ("Connection", has_token("Connection", "upgrade")),
+            ("Sec-WebSocket-Accept", self.values("Sec-WebSocket-Accept").eq([accept.as_str()])),
+        ];
+        // The request offers no extension and no subprotocol.
+        let unrequested = ["Sec-WebSocket-Extensions", "Sec-WebSocket-Protocol"]
+            .map(|name| (name, self.values(name).all(str::is_empty)));
+        checks.into_iter().chain(unrequested).find(|(_, is_valid)| !is_valid).map(|(name, _)| name)
+    }
+
+    /// Converts an error response. A body that is not in the hub's format comes from a proxy or
+    /// another server, and counts as a connection failure.
+    fn into_error(self, addr: &str) -> Error {
+        #[derive(Deserialize)]
+        struct Problem {
+            error: String,
+        }
+
+        let code = match self.status {
+            401 | 403 => Code::NotAllowed,
+            413 => Code::TooLarge,
+            429 => Code::TooMany,
+            503 => Code::Draining,
+            507 => Code::Storage,
+            500.. => Code::Internal,
+            _ => Code::BadArgument,
+        };
+        match serde_json::from_slice::<Problem>(&self.body) {
+            Ok(problem) => ProtocolError::new(code, problem.error).into(),
+            Err(_) if code == Code::TooLarge => {
+                ProtocolError::new(code, "a proxy rejected the file as too large").into()
+            }
+            Err(_) => {
+                let source =
+                    io::Error::other(format!("HTTP status {} from a server that is not a hub", self.status));
+                Error::Connect { addr: addr.to_owned(), source }
+            }
+        }
+    }
+}
+
+/// Sends a request and reads the response concurrently, because the server may reject the request
+/// before reading its body.
+async fn exchange(mut stream: &Stream, addr: &str, head: &str, body: &[u8]) -> Result<Response, Error> {
+    let receive = pin!(read_response(stream));
+    let send = pin!(async {
+        stream.write_all(head.as_bytes()).await?;
+        stream.write_all(body).await?;
+        stream.flush().await
+    });
+    let response = match future::select(send, receive).await {
+        // Ignore send errors: the read either fails too or returns the server's response.
+        Either::Left((_, receive)) => receive.await,
+        Either::Right((response, _)) => response,
+    };
+    response.map_err(|source| Error::Connect { addr: addr.to_owned(), source })
+}
+
+async fn read_response(mut stream: &Stream) -> io::Result<Response> {
+    let (mut bytes, mut filled) = (vec![0; MAX_RESPONSE], 0);
+    while filled < MAX_RESPONSE {
+        match stream.read(&mut bytes[filled..]).await? {
+            0 => return Err(ErrorKind::UnexpectedEof.into()),
+            length => filled += length,
+        }
+        if let Some(response) = parse(&bytes[..filled])? {
+            return Ok(response);
+        }
+    }
+    Err(io::Error::other("the HTTP response is too long to be from a hub"))
+}
+
+/// Returns `None` while the response is incomplete.
+fn parse(bytes: &[u8]) -> io::Result<Option<Response>> {
+    let mut fields = [httparse::EMPTY_HEADER; MAX_FIELDS];
+    let mut head = httparse::Response::new(&mut fields);
+    let parsed = head.parse(bytes).map_err(|_| io::Error::other("the server did not respond with HTTP"))?;
+    let httparse::Status::Complete(start) = parsed else { return Ok(None) };
+
+    let fields =
+        head.headers.iter().map(|field| (field.name.into(), String::from_utf8_lossy(field.value).into()));
+    let response = Response {
+        status: head.code.unwrap_or_default(),
+        fields: fields.collect(),
+        body: bytes[start..].to_vec(),
+    };
+    let length = response.values("Content-Length").next().and_then(|value| value.parse().ok());
+    Ok((response.body.len() >= length.unwrap_or(0)).then_some(response))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_header_omits_default_port() {
+        let hosts =
+            ["https://a:443", "https://a:80", "http://[::1]:80", "tls://a:443", "a:80"].map(authority);
+        assert_eq!(hosts, ["a", "a:80", "[::1]", "a:443", "a:80"]);
+    }
+
+    #[test]
+    fn proxy_error_is_connection_failure() {
+        let bytes = b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 6\r\n\r\n<html>";
+        assert!((0..bytes.len()).all(|length| parse(&bytes[..length]).is_ok_and(|response| response.is_none())));
+        let error = parse(bytes).ok().flatten().expect("a response").into_error("https://a:443");
+        assert!(matches!(error, Error::Connect { .. }) && error.to_string().contains("502"), "{error}");
+    }
+
+    #[test]
+    fn invalid_handshake_headers_are_detected() {
+        // The example from RFC 6455 §1.3.
+        let valid =
+            "HTTP/1.1 101 Switching Protocols\r\nUpgrade: WebSocket\r\nConnection: keep-alive, Upgrade\r\n\
+                     sec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\nServer: x\r\n\r\n";
+        for (from, to, invalid) in [
+            ("", "", None),
+            ("s3p", "S3p", Some("Sec-WebSocket-Accept")),
+            ("sec-websocket-accept", "other", Some("Sec-WebSocket-Accept")),
+            ("WebSocket", "h2c", Some("Upgrade")),
+            (", Upgrade", "", Some("Connection")),
+            ("Server", "Sec-WebSocket-Extensions", Some("Sec-WebSocket-Extensions")),
+            ("Server", "Sec-WebSocket-Protocol", Some("Sec-WebSocket-Protocol")),
+        ] {
+            let response = parse(valid.replace(from, to).as_bytes()).ok().flatten().expect("a response");
+            assert_eq!(response.invalid_handshake_field("dGhlIHNhbXBsZSBub25jZQ=="), invalid, "{from}");
+        }
+    }
+}

@@ -1,0 +1,452 @@
+//! TLS certificate verification and handshake, and the [`Stream`] type that abstracts over all
+//! transports.
+
+use crate::transport::addresses::{HTTP, HTTPS, MAX_ADDRESSES, TLS};
+use crate::error::Error;
+use crate::rt::{self, TcpStream};
+use crate::transport::websocket::WebSocket;
+use futures::{AsyncRead, AsyncWrite, FutureExt};
+use hubbub_shared::{Fingerprint, ProtocolError};
+use parking_lot::Mutex;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::WebPkiServerVerifier;
+use rustls::crypto::{self, CryptoProvider};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::{
+    CertificateError, ClientConfig, ClientConnection, DigitallySignedStruct, RootCertStore, SignatureScheme,
+};
+use std::fmt;
+use std::future::poll_fn;
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{Shutdown, SocketAddr};
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock};
+use std::task::{ready, Context, Poll};
+
+/// The limit on rustls's outgoing buffer, in bytes.
+const SEND_BUFFER_LIMIT: usize = 64 << 10;
+/// The content types that a TLS record can start with (RFC 8446 §5.1).
+const CONTENT_TYPES: std::ops::RangeInclusive<u8> = 0x14..=0x17;
+
+/// A callback that accepts or rejects a certificate, given the server's `HOST:DEFAULT_PORT` and the
+/// fingerprint.
+type FingerprintVerifier = Arc<dyn Fn(&str, Fingerprint) -> bool + Send + Sync>;
+
+/// The certificates trusted in addition to the system roots, and the client's own certificate.
+#[derive(Clone, Default)]
+pub(crate) struct TlsSettings {
+    pub(crate) fingerprints: Vec<Fingerprint>,
+    pub(crate) verifier: Option<FingerprintVerifier>,
+    /// The fingerprints of the cluster's other servers, as advertised by a trusted server.
+    cluster: Arc<Mutex<Vec<Fingerprint>>>,
+    identity: Option<Arc<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>>,
+}
+
+impl fmt::Debug for TlsSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let has_identity = self.identity.is_some();
+        f.debug_struct("TlsSettings")
+            .field("fingerprints", &self.fingerprints)
+            .field("identity", &has_identity)
+            .finish()
+    }
+}
+
+impl TlsSettings {
+    /// Records the fingerprints advertised by a trusted server. Earlier ones are retained, because
+    /// a newly started server may not have discovered its peers yet.
+    pub(crate) fn add_cluster_fingerprints(&self, advertised: &[Fingerprint]) {
+        let mut cluster = self.cluster.lock();
+        cluster.retain(|existing| !advertised.contains(existing));
+        cluster.splice(..0, advertised.iter().copied());
+        cluster.truncate(MAX_ADDRESSES);
+    }
+
+    /// Sets the PEM-encoded client certificate chain and private key.
+    pub(crate) fn set_identity(&mut self, certificate: &[u8], key: &[u8]) -> Result<(), Error> {
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate).collect();
+        let chain = chain.ok().filter(|chain| !chain.is_empty());
+        let chain = chain.ok_or_else(|| Error::BadArgument("no PEM-encoded certificate found".into()))?;
+        let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| {
+            Error::BadArgument("no unencrypted PEM-encoded private key found".into())
+        })?;
+
+        // Build a throwaway config to check early that the key matches the certificate.
+        let builder = ClientConfig::builder_with_provider(globals().provider.clone())
+            .with_safe_default_protocol_versions();
+        let builder = builder.map_err(bad_argument)?.with_root_certificates(RootCertStore::empty());
+        builder.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(bad_argument)?;
+        self.identity = Some(Arc::new((chain, key)));
+        Ok(())
+    }
+}
+
+fn bad_argument(error: rustls::Error) -> Error {
+    Error::BadArgument(format!("invalid client certificate: {error}"))
+}
+
+/// Process-wide TLS state.
+struct Globals {
+    provider: Arc<CryptoProvider>,
+    /// The verifier for the system's root certificates, loaded lazily. `None` if there are no
+    /// roots.
+    system_verifier: OnceLock<Option<Arc<WebPkiServerVerifier>>>,
+}
+
+fn globals() -> &'static Globals {
+    static GLOBALS: OnceLock<Globals> = OnceLock::new();
+    let new = || Globals { provider: Arc::new(crypto::aws_lc_rs::default_provider()), system_verifier: OnceLock::new() };
+    GLOBALS.get_or_init(new)
+}
+
+/// Builds a verifier from the system's root certificates. Performs blocking I/O.
+fn load_system_verifier() -> Option<Arc<WebPkiServerVerifier>> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), globals().provider.clone()).build().ok()
+}
+
+/// Verifies the certificate of one connection.
+#[derive(Debug)]
+struct Verifier {
+    /// The acceptable server identities, as `HOST:DEFAULT_PORT` and TLS name: the dialed address, then the
+    /// configured ones. The latter are needed because a hub advertises its peers by IP address,
+    /// which certificates rarely include.
+    servers: Vec<(String, ServerName<'static>)>,
+    settings: TlsSettings,
+    /// The fingerprint of the rejected certificate, for error reporting.
+    rejected_fingerprint: OnceLock<Fingerprint>,
+}
+
+impl Verifier {
+    fn is_pinned(&self, certificate: &CertificateDer<'_>) -> bool {
+        let fingerprint = Fingerprint::from_der(certificate);
+        let is_accepted = |verify: &FingerprintVerifier| self.servers.iter().any(|(server, _)| verify(server, fingerprint));
+        self.settings.fingerprints.contains(&fingerprint)
+            || self.settings.cluster.lock().contains(&fingerprint)
+            || self.settings.verifier.as_ref().is_some_and(is_accepted)
+    }
+}
+
+fn public_key(certificate: &CertificateDer<'_>) -> Option<Vec<u8>> {
+    Some(ParsedCertificate::try_from(certificate).ok()?.subject_public_key_info().to_vec())
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let verify_with_roots = |(_, name): &(_, ServerName<'static>)| {
+            let verifier = globals().system_verifier.get()?.as_ref()?;
+            verifier.verify_server_cert(certificate, intermediates, name, ocsp, now).ok()
+        };
+        if let Some(verified) = self.servers.iter().find_map(verify_with_roots) {
+            return Ok(verified);
+        }
+
+        // A hub that has reissued its certificate also sends the earlier ones. A pin on an earlier
+        // certificate counts only if it has the same public key, since that is the key whose
+        // possession the handshake proves.
+        let key = public_key(certificate);
+        let has_same_key = |earlier: &CertificateDer<'_>| key.is_some() && public_key(earlier) == key;
+        if self.is_pinned(certificate)
+            || intermediates.iter().any(|earlier| has_same_key(earlier) && self.is_pinned(earlier))
+        {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let _ = self.rejected_fingerprint.set(Fingerprint::from_der(certificate));
+        Err(CertificateError::UnknownIssuer.into())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let algorithms = &globals().provider.signature_verification_algorithms;
+        crypto::verify_tls12_signature(message, certificate, signature, algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        let algorithms = &globals().provider.signature_verification_algorithms;
+        crypto::verify_tls13_signature(message, certificate, signature, algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        globals().provider.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Pairs a `HOST:DEFAULT_PORT` address with the TLS server name of its host.
+fn with_server_name(addr: &str) -> Option<(String, ServerName<'static>)> {
+    let host = addr.rsplit_once(':')?.0.trim_start_matches('[').trim_end_matches(']');
+    Some((addr.to_owned(), ServerName::try_from(host.to_owned()).ok()?))
+}
+
+/// Returns the `HOST:DEFAULT_PORT` of an address that requires TLS.
+fn tls_authority(addr: &str) -> Option<&str> {
+    addr.strip_prefix(TLS).or(addr.strip_prefix(HTTPS))
+}
+
+/// Connects to an address, using TLS for `tls://` and `https://`. Does not perform the WebSocket
+/// handshake.
+///
+/// A certificate that is valid for one of the `configured` addresses is also accepted.
+pub(crate) async fn connect_socket(
+    url: &str,
+    configured: &[String],
+    settings: &TlsSettings,
+) -> Result<Stream, Error> {
+    let connect_error = |source: io::Error| Error::Connect { addr: url.to_owned(), source };
+    let Some(addr) = tls_authority(url) else {
+        return rt::connect(url.strip_prefix(HTTP).unwrap_or(url))
+            .await
+            .map(Stream::Plain)
+            .map_err(connect_error);
+    };
+
+    let server = with_server_name(addr).ok_or_else(|| Error::BadArgument(format!("invalid host name in {addr}")))?;
+    let name = server.1.clone();
+    if globals().system_verifier.get().is_none() {
+        let verifier = rt::spawn_blocking(load_system_verifier).await;
+        globals().system_verifier.get_or_init(|| verifier);
+    }
+
+    let configured_names = configured.iter().filter_map(|other| with_server_name(tls_authority(other)?));
+    let verifier = Arc::new(Verifier {
+        servers: std::iter::once(server).chain(configured_names).collect(),
+        settings: settings.clone(),
+        rejected_fingerprint: OnceLock::new(),
+    });
+
+    let new_connection = || {
+        let builder = ClientConfig::builder_with_provider(globals().provider.clone());
+        let builder = builder.with_safe_default_protocol_versions()?.dangerous();
+        let builder = builder.with_custom_certificate_verifier(verifier.clone());
+        let config = match settings.identity.as_deref() {
+            None => builder.with_no_client_auth(),
+            Some((chain, key)) => builder.with_client_auth_cert(chain.clone(), key.clone_key())?,
+        };
+        ClientConnection::new(Arc::new(config), name)
+    };
+    let mut tls = new_connection().map_err(|error| connect_error(io::Error::other(error)))?;
+    tls.set_buffer_limit(Some(SEND_BUFFER_LIMIT));
+
+    let tcp = rt::connect(addr).await.map_err(connect_error)?;
+    let session = TlsSession { tls, ciphertext: Vec::new(), unread: 0..0, out: Vec::new(), sent: 0 };
+    let stream = TlsStream { tcp, session: Mutex::new(session) };
+    match poll_fn(|cx| stream.poll_handshake(cx)).await {
+        Ok(()) => Ok(Stream::Tls(Box::new(stream))),
+        Err(error) => Err(match (verifier.rejected_fingerprint.get(), stream.plaintext_response()) {
+            (Some(fingerprint), _) => Error::UntrustedCertificate { addr: addr.to_owned(), fingerprint: *fingerprint },
+            (None, Some(Some(rejection))) => Error::Rejected(rejection),
+            (None, Some(None)) => connect_error(io::Error::other("the server did not respond with TLS")),
+            (None, None) => connect_error(error),
+        }),
+    }
+}
+
+/// A byte stream to a hub over any transport.
+#[derive(Debug)]
+pub(crate) enum Stream {
+    Plain(TcpStream),
+    Tls(Box<TlsStream>),
+    WebSocket(Box<WebSocket>),
+}
+
+impl Stream {
+    fn tcp(&self) -> &TcpStream {
+        match self {
+            Stream::Plain(tcp) => tcp,
+            Stream::Tls(stream) => &stream.tcp,
+            Stream::WebSocket(stream) => stream.socket.tcp(),
+        }
+    }
+
+    /// Returns the local and peer socket addresses.
+    pub(crate) fn addrs(&self) -> Option<(SocketAddr, SocketAddr)> {
+        self.tcp().local_addr().ok().zip(self.tcp().peer_addr().ok())
+    }
+
+    /// Shuts down the write half of the stream.
+    pub(crate) fn shutdown(&self) {
+        if let Stream::WebSocket(stream) = self {
+            return stream.close();
+        }
+        if let Stream::Tls(stream) = self {
+            stream.session.lock().tls.send_close_notify();
+            // Best effort: if the socket is full, the TCP shutdown signals the end instead.
+            let _ = poll_fn(|cx| stream.poll_send(cx)).now_or_never();
+        }
+        let _ = self.tcp().shutdown(Shutdown::Write);
+    }
+}
+
+impl AsyncRead for &Stream {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut [u8],
+    ) -> Poll<io::Result<usize>> {
+        match *self {
+            Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_read(cx, buf),
+            Stream::Tls(stream) => stream.poll_read(cx, buf),
+            Stream::WebSocket(stream) => stream.poll_read(cx, buf),
+        }
+    }
+}
+
+impl AsyncWrite for &Stream {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match *self {
+            Stream::Plain(tcp) => Pin::new(&mut &*tcp).poll_write(cx, bytes),
+            Stream::Tls(stream) => stream.poll_write(cx, bytes),
+            Stream::WebSocket(stream) => stream.poll_write(cx, bytes),
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match *self {
+            Stream::Plain(_) => Poll::Ready(Ok(())),
+            Stream::Tls(stream) => stream.poll_send(cx),
+            Stream::WebSocket(stream) => stream.poll_flush(cx),
+        }
+    }
+
+    fn poll_close(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.shutdown();
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// A TLS connection that a single task reads and writes.
+#[derive(Debug)]
+pub(crate) struct TlsStream {
+    tcp: TcpStream,
+    session: Mutex<TlsSession>,
+}
+
+#[derive(Debug)]
+struct TlsSession {
+    tls: ClientConnection,
+    /// Received ciphertext. `unread` is the range not yet passed to rustls.
+    ciphertext: Vec<u8>,
+    unread: Range<usize>,
+    /// Outgoing ciphertext, of which `sent` bytes have been written.
+    out: Vec<u8>,
+    sent: usize,
+}
+
+impl TlsSession {
+    /// Passes received ciphertext to rustls, reading from the socket if none is buffered. Returns
+    /// the number of bytes consumed, or 0 at the end of the stream.
+    fn poll_fill(
+        &mut self,
+        tcp: &TcpStream,
+        cx: &mut Context<'_>,
+        read_size: usize,
+    ) -> Poll<io::Result<usize>> {
+        if self.unread.is_empty() {
+            self.ciphertext.resize(read_size, 0);
+            self.unread = 0..ready!(Pin::new(&mut &*tcp).poll_read(cx, &mut self.ciphertext))?;
+        }
+        let length = self.tls.read_tls(&mut &self.ciphertext[self.unread.clone()])?;
+        self.unread.start += length;
+        let processed = self.tls.process_new_packets();
+        Poll::Ready(processed.map(|_| length).map_err(|error| io::Error::new(ErrorKind::InvalidData, error)))
+    }
+
+    fn poll_send(&mut self, tcp: &TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        loop {
+            while self.tls.wants_write() {
+                self.tls.write_tls(&mut self.out)?;
+            }
+            if self.sent == self.out.len() {
+                self.out.clear();
+                self.sent = 0;
+                return Poll::Ready(Ok(()));
+            }
+            match ready!(Pin::new(&mut &*tcp).poll_write(cx, &self.out[self.sent..]))? {
+                0 => return Poll::Ready(Err(ErrorKind::WriteZero.into())),
+                count => self.sent += count,
+            }
+        }
+    }
+}
+
+impl TlsStream {
+    fn poll_handshake(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        /// Large enough for most certificates.
+        const READ_SIZE: usize = 4 << 10;
+        let session = &mut *self.session.lock();
+        while session.tls.is_handshaking() {
+            ready!(session.poll_send(&self.tcp, cx))?;
+            match ready!(session.poll_fill(&self.tcp, cx, READ_SIZE)) {
+                Ok(0) => return Poll::Ready(Err(ErrorKind::UnexpectedEof.into())),
+                Ok(_) => {}
+                Err(error) => {
+                    // Send the TLS alert.
+                    let _ = session.poll_send(&self.tcp, cx);
+                    return Poll::Ready(Err(error));
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns `Some` if the server responded in plaintext, with the hub's error if the response
+    /// contains one.
+    fn plaintext_response(&self) -> Option<Option<ProtocolError>> {
+        let session = self.session.lock();
+        let received = &session.ciphertext[..session.unread.end];
+        let is_plain = received.first().is_some_and(|first| !CONTENT_TYPES.contains(first));
+        is_plain.then(|| received.split(|byte| *byte == b'\n').find_map(ProtocolError::from_closing_line))
+    }
+
+    fn poll_read(&self, cx: &mut Context<'_>, buf: &mut [u8]) -> Poll<io::Result<usize>> {
+        let session = &mut *self.session.lock();
+        loop {
+            match session.tls.reader().read(buf) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                // Replace rustls's message, which is aimed at developers.
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                    let message = "connection closed without a clean TLS shutdown";
+                    return Poll::Ready(Err(io::Error::new(error.kind(), message)));
+                }
+                read => return Poll::Ready(read),
+            }
+            ready!(session.poll_fill(&self.tcp, cx, buf.len()))?;
+            // Send any TLS-level responses. Data that does not fit is sent with the next write.
+            if session.tls.wants_write() {
+                let _ = session.poll_send(&self.tcp, cx)?;
+            }
+        }
+    }
+
+    fn poll_write(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let session = &mut *self.session.lock();
+        ready!(session.poll_send(&self.tcp, cx))?;
+        let written = session.tls.writer().write(bytes)?;
+        // Any remainder is sent by the next write or flush.
+        let _ = session.poll_send(&self.tcp, cx)?;
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_send(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.session.lock().poll_send(&self.tcp, cx)
+    }
+}

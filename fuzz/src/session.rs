@@ -1,0 +1,59 @@
+//! The MQTT and NATS fuzz harness, which feeds one connection's input to a complete server without
+//! sockets.
+
+use hubbub_hub::{TurnContext, CloseReason, Hub, Now};
+use hubbub_server::auth::AccessControl;
+use hubbub_server::cluster::ServerManager;
+use hubbub_server::net::connection_handler::Input;
+use hubbub_server::operations::Server;
+use hubbub_server::protocols::Protocols;
+use hubbub_server::services::Services;
+use std::sync::Arc;
+
+/// Feeds `data` to the server on two connections: first whole, then in small chunks.
+///
+/// The second client sees the session and retained messages left by the first.
+pub fn fuzz_session(protocol: &str, data: &[u8]) {
+    let services = Arc::<Services>::default();
+    let cluster = ServerManager::new(
+        "alpha",
+        Default::default(),
+        Now::read(),
+        services.clone(),
+        AccessControl::allow_all().into(),
+    );
+    let hub = Arc::new(Hub::new("alpha", "alpha-1", crate::limits(), vec![services.clone()]));
+    let server = Arc::new(Server::new(hub.clone(), services, cluster.into(), None));
+    let port = Protocols::new(&server, &Default::default(), "".as_ref()).port(protocol).expect("a protocol");
+
+    for chunk_size in [usize::MAX, 7] {
+        let turn = &mut TurnContext::new(Now::read());
+        let client = hub.open(([127, 0, 0, 1], 9).into(), None, port.format, turn);
+        let mut protocol = (port.default_protocol)(&client, turn);
+        let mut buffer = Vec::new();
+        for chunk in data.chunks(chunk_size).chain([&[][..]]) {
+            if client.outbox.is_open() && !protocol.is_finished() && !protocol.is_blocked() {
+                buffer.extend_from_slice(chunk);
+                buffer.drain(..protocol.on_data(turn, Input::Borrowed(&buffer)));
+                protocol = protocol.successor().unwrap_or(protocol);
+            }
+        }
+        protocol.on_disconnect("end of input", turn);
+        hub.close(&client, CloseReason::ByClient("end of input"), turn);
+    }
+
+    // Break the reference cycle between persistent sessions and the server, so that nothing leaks.
+    let channels = hub
+        .channels
+        .list_from(std::ops::Bound::Unbounded, usize::MAX)
+        .into_iter()
+        .map(|channel| channel.name.to_string());
+    let patterns = hub.channels.matcher.patterns().into_iter().map(|pattern| pattern.to_string());
+    for source in channels.chain(patterns).filter_map(|name| hub.channels.subscriber_sets(&name)).flatten() {
+        for client in source.clients(usize::MAX).iter() {
+            for subscription in client.subscriptions().iter() {
+                hub.channels.unsubscribe_number(client, subscription.number);
+            }
+        }
+    }
+}

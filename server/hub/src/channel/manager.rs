@@ -1,0 +1,695 @@
+//! The registry of channels and wildcard patterns, including subscriptions and the eviction of idle
+//! channels.
+//!
+//! Commands never scan all channels, so their latency does not grow with the number of channels.
+
+use crate::turn::TurnContext;
+use crate::channel::{Channel, ChannelRemoved, Retention};
+use crate::client::{Client, Subscription};
+use crate::channel::eviction::IdleChannels;
+use crate::groups::group::ConsumerGroup;
+use crate::history::History;
+use crate::routing::interest::InterestLog;
+use crate::routing::matcher::{Matcher, PatternNode};
+use crate::quota::memory;
+use crate::message::{Item, PublishOutcome, Publisher, DeliveryScope, MessageBatch, Audience};
+use crate::channel::metadata::{Metadata, MetadataCache};
+use crate::quota::Tenant;
+use crate::routing::remote::{self, Remote, RemoteInterests, Interest};
+use crate::channel::tail::Tail;
+use crate::time::Now;
+use dashmap::DashMap;
+use hubbub_shared::protocol::limits::{Limits, MAX_GROUPS_PER_CHANNEL, MAX_PERMANENT_CHANNELS};
+use hubbub_shared::names::{validate_channel_name, is_dead_letter_channel, is_system_channel, is_inbox, Pattern};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use parking_lot::Mutex;
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::Arc;
+
+/// Maximum number of channels examined per eviction, which bounds the latency of a publish.
+const MAX_SECOND_CHANCES: usize = 64;
+/// Backlog of unsaved channels (about 0.5 MB) beyond which publishers cannot create channels while
+/// memory is exhausted.
+const MAX_UNSAVED_CHANNELS: usize = 1_000;
+/// Memory used by one subscription, measured with short patterns of 16 tokens.
+const SUBSCRIPTION_BYTES: usize = 1 << 10;
+
+/// Estimates the memory used by a subscription. The pattern is stored twice: whole, and as tokens
+/// in the matcher.
+fn subscription_bytes(pattern: &Pattern) -> usize {
+    let (text, per_token) = (pattern.as_str(), SUBSCRIPTION_BYTES / 16);
+    SUBSCRIPTION_BYTES.max(2 * text.len() + per_token * text.split('.').count())
+}
+
+/// Returns `true` if `name` is a system channel of which each server has its own instance.
+pub fn is_server_local(name: &str) -> bool {
+    is_system_channel(name) && !is_inbox(name) && !is_dead_letter_channel(name)
+}
+
+/// One set of subscribers that receives a channel's messages.
+pub enum SubscriberSet {
+    /// The subscribers of the channel itself.
+    Channel(Arc<Channel>),
+    /// The subscribers of a matching wildcard pattern.
+    Pattern(Arc<PatternNode>),
+}
+
+impl SubscriberSet {
+    /// Returns up to `limit` clients.
+    pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
+        match self {
+            SubscriberSet::Channel(channel) => channel.clients(limit),
+            SubscriberSet::Pattern(node) => node.subscribers.read().clients().take(limit).cloned().collect(),
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        match self {
+            SubscriberSet::Channel(channel) => channel.subscriber_count(),
+            SubscriberSet::Pattern(node) => node.subscribers.read().len(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+}
+
+/// The stored state of a channel, loaded at startup.
+#[derive(Debug)]
+pub struct RestoredChannel<'a> {
+    pub name: &'a str,
+    /// The creation time, in milliseconds since the Unix epoch.
+    pub created_ms: i64,
+    pub last_seq: u64,
+    /// Total number of messages ever published to the channel.
+    pub messages: u64,
+    /// Whether the database holds messages for the channel, from any server.
+    pub has_stored_messages: bool,
+    pub is_permanent: bool,
+}
+
+/// The channels and patterns of one server.
+pub struct ChannelManager {
+    by_name: DashMap<Arc<str>, Arc<Channel>, foldhash::fast::RandomState>,
+    pub matcher: Matcher,
+    /// All channels sorted by name, for listings.
+    sorted: Mutex<BTreeMap<Arc<str>, Arc<Channel>>>,
+    /// Eviction candidates: channels that are not permanent and have no subscribers.
+    idle: Mutex<IdleChannels>,
+    pub history: History,
+    /// This server's position in the global order of durable messages.
+    pub tail: Tail,
+    /// The highest sequence number of any removed channel. Inboxes are removed often, so they have
+    /// their own watermark.
+    last_seq: AtomicU64,
+    last_inbox_seq: AtomicU64,
+    subscriptions: AtomicU64,
+    /// Peers' subscriptions by channel name, including channels that do not exist locally.
+    remote: DashMap<Arc<str>, RemoteInterests, foldhash::fast::RandomState>,
+    /// Subscription changes not yet advertised to peers.
+    pub interest: InterestLog,
+    pub metadata: MetadataCache,
+    /// The metadata version at which new channels start.
+    epoch: AtomicI64,
+    max_channels: usize,
+}
+
+impl ChannelManager {
+    pub fn new(limits: &Limits) -> Self {
+        ChannelManager {
+            by_name: DashMap::default(),
+            matcher: Matcher::default(),
+            sorted: Mutex::default(),
+            idle: Mutex::default(),
+            history: History::new(limits),
+            tail: Tail::default(),
+            last_seq: AtomicU64::new(0),
+            last_inbox_seq: AtomicU64::new(0),
+            subscriptions: AtomicU64::new(0),
+            remote: DashMap::default(),
+            interest: InterestLog::default(),
+            metadata: MetadataCache::new(limits.max_channels.min(MAX_PERMANENT_CHANNELS)),
+            epoch: AtomicI64::new(0),
+            max_channels: limits.max_channels,
+        }
+    }
+
+    pub fn find(&self, name: &str) -> Option<Arc<Channel>> {
+        self.by_name.get(name.strip_prefix('#').unwrap_or(name)).map(|c| c.clone())
+    }
+
+    /// Returns the channel with this name, creating it if necessary.
+    pub fn open(&self, name: &str, now: Now) -> Result<Arc<Channel>, ProtocolError> {
+        self.open_with_key(name, || IdleChannels::key(Tenant::default()), now)
+    }
+
+    /// Like [`ChannelManager::open`]. For a new channel, `eviction_key` selects the eviction queue.
+    fn open_with_key(&self, name: &str, eviction_key: impl FnOnce() -> u64, now: Now) -> Result<Arc<Channel>, ProtocolError> {
+        // Only new names need validation.
+        if let Some(channel) = self.find(name) {
+            return Ok(channel);
+        }
+
+        let (name, eviction_key) = (validate_channel_name(name)?, eviction_key());
+        if memory::is_low() && !self.evict_one(false) && memory::is_exhausted() {
+            return Err(memory::exhausted_error());
+        }
+        while self.by_name.len() >= self.max_channels {
+            if !self.evict_one(true) {
+                return Err(ProtocolError::new(
+                    Code::TooMany,
+                    format!("this server has reached its limit of {} channels", self.max_channels),
+                ));
+            }
+        }
+
+        let name: Arc<str> = name.into();
+        // The interest is read again after insertion, because it may change in between.
+        let remote = self.remote.get(&name).map(|interests| interests.clone()).unwrap_or_default();
+        let mut is_new = false;
+        let entry = self.by_name.entry(name.clone()).or_insert_with(|| {
+            is_new = true;
+            let base = self.seq_watermark(&name).load(Ordering::Acquire);
+            let mut channel = Channel::new(name, now.unix_ms, base, 0);
+            // The entry is locked, so `set_metadata` has either updated the cache already or will
+            // find this channel.
+            channel.clamp_epoch(self.epoch.load(Ordering::Acquire));
+            let _ = self.configure(&channel);
+            channel.eviction_key = eviction_key;
+            channel.set_remote(remote);
+            Arc::new(channel)
+        });
+        let channel = entry.clone();
+        drop(entry);
+
+        if is_new {
+            self.sorted.lock().insert(channel.name.clone(), channel.clone());
+            self.update_idle(&channel);
+            if let Some(interests) = self.remote.get(&channel.name) {
+                // Hold the entry's lock, as `set_remote` does, so that the latest value wins.
+                channel.set_remote(interests.clone());
+            }
+        }
+        Ok(channel)
+    }
+
+    /// Returns the channel to which `tenant` is about to publish `messages` messages, creating it
+    /// if necessary.
+    ///
+    /// An inbox without subscribers is not registered, because every reply uses a new one and even
+    /// read-only clients may publish to them.
+    pub fn open_for_publish(
+        &self,
+        name: &str,
+        messages: usize,
+        tenant: impl FnOnce() -> Tenant,
+        now: Now,
+    ) -> Result<Arc<Channel>, ProtocolError> {
+        let bare = name.strip_prefix('#').unwrap_or(name);
+        if !is_inbox(bare) || self.by_name.contains_key(bare) {
+            return self.open_with_key(name, || IdleChannels::key(tenant()), now);
+        }
+
+        let base = self.last_inbox_seq.fetch_add(messages as u64, Ordering::AcqRel);
+        let channel = Channel::unregistered(validate_channel_name(name)?.into(), now.unix_ms, base);
+        if let Some(interests) = self.remote.get(bare) {
+            channel.set_remote(interests.clone());
+        }
+        Ok(Arc::new(channel))
+    }
+
+    /// Fails with `too-many` if a publish would create a channel while memory is low and the
+    /// history writer is behind.
+    ///
+    /// Evicted channels remain in memory until they are saved, so a flood of new channels would
+    /// exhaust the reserve.
+    pub fn admit_publish(&self, name: &str) -> Result<(), ProtocolError> {
+        let is_new = || !is_inbox(name) && !self.by_name.contains_key(name);
+        if memory::fair_share() == 0 && is_new() && self.history.changed_count() > MAX_UNSAVED_CHANNELS {
+            return Err(memory::exhausted_error());
+        }
+        Ok(())
+    }
+
+    /// Restores a stored channel at startup. Returns `false` if it was skipped for lack of
+    /// capacity.
+    pub fn restore(&self, row: RestoredChannel<'_>) -> bool {
+        let is_only_deleted = !row.is_permanent && row.messages == 0 && !row.has_stored_messages;
+        if is_only_deleted || self.by_name.len() >= self.max_channels || memory::is_low() {
+            self.seq_watermark(row.name).fetch_max(row.last_seq, Ordering::Relaxed);
+            return is_only_deleted;
+        }
+
+        let name: Arc<str> = row.name.into();
+        let channel = Arc::new(Channel::new(name.clone(), row.created_ms, row.last_seq, row.messages));
+        channel.clamp_epoch(self.epoch.load(Ordering::Acquire));
+        // A new channel cannot have been removed.
+        let _ = self.configure(&channel);
+        self.by_name.insert(name.clone(), channel.clone());
+        self.sorted.lock().insert(name, channel.clone());
+        self.update_idle(&channel);
+        true
+    }
+
+    /// Returns the maximum length of a batch for this channel, which bounds the duration of one
+    /// publish.
+    #[inline]
+    pub fn max_batch_len(&self, channel: &Channel) -> usize {
+        channel.max_batch_len(&self.matcher)
+    }
+
+    /// Publishes a batch, recreating the channel if it was removed concurrently.
+    pub fn publish(
+        &self,
+        channel: &Arc<Channel>,
+        publisher: &Publisher<'_>,
+        items: &[Item<'_>],
+        origin: &str,
+        turn: &mut TurnContext,
+    ) -> Result<PublishOutcome, ProtocolError> {
+        let mut channel = Cow::Borrowed(channel);
+        loop {
+            match channel.publish(publisher, items, origin, &self.matcher, &self.history, turn) {
+                Ok((published, is_full)) => {
+                    if is_full {
+                        self.history.reclaim();
+                    }
+                    return Ok(published);
+                }
+                Err(ChannelRemoved) => channel = Cow::Owned(self.reopen(&channel, turn.now)?),
+            }
+        }
+    }
+
+    /// Delivers a batch that this server has committed. Returns the number of receivers, including
+    /// deferred ones.
+    pub(crate) fn publish_committed(
+        &self,
+        channel: &Arc<Channel>,
+        publisher: &Publisher<'_>,
+        batch: &MessageBatch<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<u64, ProtocolError> {
+        let delivered = self.deliver_durable(batch, turn);
+        let mut channel = Cow::Borrowed(channel);
+        loop {
+            match channel.accept_committed(batch, publisher, &self.matcher, turn) {
+                Ok((grouped_and_remote, ungrouped)) => {
+                    self.history.mark_changed(&channel);
+                    return Ok(grouped_and_remote + delivered.unwrap_or(ungrouped));
+                }
+                Err(ChannelRemoved) => channel = Cow::Owned(self.reopen(&channel, turn.now)?),
+            }
+        }
+    }
+
+    /// Delivers a durable batch to the local subscribers outside any group, and returns their
+    /// number.
+    ///
+    /// Returns `None` if the batch was already delivered, or if it is out of order and will be read
+    /// from the database instead.
+    pub fn deliver_durable(&self, batch: &MessageBatch<'_>, turn: &mut TurnContext) -> Option<u64> {
+        let mut tail = self.tail.lock();
+        let last_hlc = self.history.observe(batch.first_id.after(batch.items.len().saturating_sub(1)).hlc);
+        let Some((delivered, local)) = tail.advance(batch, last_hlc) else {
+            self.tail.request_read();
+            return None;
+        };
+        if delivered == batch.items.len() {
+            return None;
+        }
+
+        let publisher = Publisher {
+            client: local.as_ref().map(|local| &local.client),
+            echo: local.as_ref().is_none_or(|local| local.echo),
+            ..Publisher::named(batch.from, DeliveryScope::Server)
+        };
+        let (batch, audience) = (batch.skip(delivered), Audience { ungrouped: true, groups: &[] });
+        // Wildcard subscribers must receive the batch even if the channel cannot be created.
+        self.deliver_as(&batch, &publisher, audience, turn).ok().or_else(|| {
+            let unregistered = Channel::unregistered(batch.channel.into(), turn.now.unix_ms, 0);
+            unregistered.deliver(&batch, &publisher, audience, &self.matcher, turn).ok()
+        })
+    }
+
+    /// Delivers a batch from a peer to local subscribers, and returns their number.
+    pub fn deliver(&self, batch: &MessageBatch<'_>, audience: Audience<'_>, turn: &mut TurnContext) -> Result<u64, ProtocolError> {
+        if audience.ungrouped && batch.first_id.position().is_some() {
+            return Ok(self.deliver_durable(batch, turn).unwrap_or(0));
+        }
+        self.history.observe(batch.first_id.after(batch.items.len().saturating_sub(1)).hlc);
+        self.deliver_as(batch, &Publisher::named(batch.from, DeliveryScope::Server), audience, turn)
+    }
+
+    /// Redelivers an unacknowledged batch to one member of `group` on any server, without adding it
+    /// to the history. Returns `false` if there is no member.
+    ///
+    /// # Errors
+    /// `too-many` if the channel cannot be created.
+    pub fn redeliver(&self, batch: &MessageBatch<'_>, group: &str, turn: &mut TurnContext) -> Result<bool, ProtocolError> {
+        let mut channel = self.open_for_publish(batch.channel, 0, || IdleChannels::PEERS, turn.now)?;
+        loop {
+            match channel.redeliver(batch, group, &self.matcher, turn) {
+                Ok(is_served) => return Ok(is_served),
+                Err(ChannelRemoved) => channel = self.reopen(&channel, turn.now)?,
+            }
+        }
+    }
+
+    fn deliver_as(
+        &self,
+        batch: &MessageBatch<'_>,
+        publisher: &Publisher<'_>,
+        audience: Audience<'_>,
+        turn: &mut TurnContext,
+    ) -> Result<u64, ProtocolError> {
+        let mut channel = self.open_for_publish(batch.channel, 0, || IdleChannels::PEERS, turn.now)?;
+        loop {
+            match channel.deliver(batch, publisher, audience, &self.matcher, turn) {
+                Ok(receivers) => return Ok(receivers),
+                Err(ChannelRemoved) => channel = self.reopen(&channel, turn.now)?,
+            }
+        }
+    }
+
+    /// Records a peer's interest in a channel or pattern.
+    pub fn set_remote(&self, pattern: &Pattern, peer: &Arc<dyn Remote>, interest: Option<Interest>) {
+        if pattern.has_wildcards() {
+            return self.matcher.set_remote(pattern, peer, interest);
+        }
+
+        let name: Arc<str> = pattern.as_str().into();
+        let mut entry = self.remote.entry(name.clone()).or_default();
+        remote::set_interest(&mut entry, peer, interest);
+        if let Some(channel) = self.find(&name) {
+            channel.set_remote(entry.clone());
+        }
+
+        let is_empty = entry.is_empty();
+        drop(entry);
+        if is_empty {
+            self.remote.remove_if(&name, |_, interests| interests.is_empty());
+        }
+    }
+
+    /// Returns the local subscriber counts for a channel or pattern.
+    pub fn interest(&self, pattern: &Pattern) -> Interest {
+        if pattern.has_wildcards() {
+            return self.matcher.interest(pattern);
+        }
+        self.find(pattern.as_str()).map(|channel| channel.interest()).unwrap_or_default()
+    }
+
+    /// Returns the number of members of `group` for a channel or pattern, across all servers.
+    pub fn member_count(&self, pattern: &Pattern, group: &str) -> u32 {
+        let remote = self.remote.get(pattern.as_str()).map(|interests| interests.clone());
+        let remote = remote.unwrap_or_else(|| self.matcher.remote(pattern));
+        remote
+        .into_iter()
+        .map(|entry| entry.interest)
+        .chain([self.interest(pattern)])
+        .filter_map(|interest| interest.groups.get(group).copied())
+        .sum()
+    }
+
+    /// Returns `true` if the channel has a non-wildcard subscriber on any server.
+    pub fn is_subscribed(&self, name: &str) -> bool {
+        self.remote.contains_key(name)
+            || self.find(name).is_some_and(|channel| channel.subscriber_count() > 0)
+    }
+
+    /// Returns the subscriber sets that receive a channel's messages, or `None` if the channel does
+    /// not exist locally and no wildcard subscriber matches it.
+    pub fn subscriber_sets(&self, name: &str) -> Option<Vec<SubscriberSet>> {
+        let channel = self.find(name).map(SubscriberSet::Channel);
+        let patterns = self.matcher.matching(name).nodes.into_iter().map(SubscriberSet::Pattern);
+        let sets: Vec<_> = channel.into_iter().chain(patterns).collect();
+        let exists = matches!(sets.first(), Some(SubscriberSet::Channel(_)));
+        (exists || sets.iter().any(|set| !set.is_empty())).then_some(sets)
+    }
+
+    /// Returns the channel's retention, or `None` if it is not durable.
+    pub fn retention(&self, name: &str) -> Option<Retention> {
+        self.metadata.retention(name, self.history.rule(name))
+    }
+
+    /// Returns the retention that the rules assign to a channel when it receives its first durable
+    /// message.
+    pub fn rule_retention(&self, name: &str) -> Option<Retention> {
+        self.history.rule(name).or_else(|| self.metadata.adopted_rule(name))
+    }
+
+    /// Sets the metadata version at which new channels start. Call this before applying the changes
+    /// up to that version.
+    ///
+    /// Moving the version backward visits every channel.
+    pub fn set_metadata_version(&self, version: i64) {
+        if self.epoch.swap(version, Ordering::AcqRel) > version {
+            let channels: Vec<_> = self.by_name.iter().map(|channel| channel.clone()).collect();
+            for channel in &channels {
+            channel.clamp_epoch(version);
+            }
+        }
+    }
+
+    /// Applies a channel's stored metadata. `deleted_version` is the version of its last deletion,
+    /// or 0.
+    ///
+    /// A deletion that was not yet applied drops the history but leaves the subscribers in place.
+    pub fn set_metadata(&self, name: &str, metadata: Metadata, deleted_version: i64, now: Now) {
+        let is_permanent = metadata.is_permanent;
+        self.metadata.set(name, metadata, self.history.rule(name));
+        if let Some(channel) = self.find(name) {
+            let freed = channel.delete(deleted_version, self.seq_watermark(name));
+            self.history.record_spill(&channel, -(freed as isize));
+        }
+
+        // If a permanent channel cannot be created now, it is configured when it is next opened.
+        while let Some(channel) = if is_permanent { self.open(name, now).ok() } else { self.find(name) } {
+            match self.configure(&channel) {
+                Ok(()) => return self.update_idle(&channel),
+                Err(ChannelRemoved) => self.remove(&channel),
+            }
+        }
+    }
+
+    fn configure(&self, channel: &Channel) -> Result<(), ChannelRemoved> {
+        channel.configure(self.metadata.is_permanent(&channel.name), self.retention(&channel.name).is_some())
+    }
+
+    /// Removes the handler from a client's subscription, if it has one. Delivery is blocked while
+    /// `flush` runs.
+    pub fn remove_handler(&self, client: &Arc<Client>, pattern: &Pattern, flush: impl FnOnce()) {
+        client.remove_handler(pattern, |subscription| {
+            if pattern.has_wildcards() {
+                self.matcher.remove_handler(client, subscription, flush);
+            } else if let Some(channel) = self.find(pattern.as_str()) {
+                channel.remove_handler(client, subscription, flush);
+            }
+        });
+    }
+
+    /// Attaches a consumer group to its channel or pattern, so that publishes match it.
+    pub fn attach_group(&self, group: &Arc<ConsumerGroup>, now: Now) -> Result<(), ProtocolError> {
+        let pattern = &group.key.0;
+        if pattern.has_wildcards() {
+            self.matcher.attach_group(group);
+            return Ok(());
+        }
+        let mut channel = self.open(pattern.as_str(), now)?;
+        while channel.attach_group(group).is_err() {
+            channel = self.reopen(&channel, now)?;
+        }
+        self.update_idle(&channel);
+        Ok(())
+    }
+
+    /// Reverts [`ChannelManager::attach_group`].
+    pub fn detach_group(&self, group: &ConsumerGroup) {
+        if group.key.0.has_wildcards() {
+            self.matcher.detach_group(group);
+        } else if let Some(channel) = self.find(group.key.0.as_str()) {
+            channel.detach_group(group);
+            self.update_idle(&channel);
+        }
+    }
+
+    /// Subscribes a client, replacing any existing subscription to the same channel or pattern.
+    pub fn subscribe(
+        &self,
+        client: &Arc<Client>,
+        new: Subscription,
+        max: usize,
+        now: Now,
+    ) -> Result<(), ProtocolError> {
+        let pattern = new.pattern.clone();
+        let limit_error = || {
+            let message =
+                format!("too many subscriptions: the limit is {max} per client; unsubscribe from one first");
+            ProtocolError::new(Code::TooMany, message)
+        };
+
+        if !client.can_subscribe(&new, max) {
+            return Err(limit_error());
+        }
+        let bytes = subscription_bytes(&pattern);
+        if !memory::may_hold(client.subscription_count() * bytes) {
+            return Err(memory::exhausted_error());
+        }
+        if let Some(group) = &new.group {
+            let groups = self.interest(&pattern).groups;
+            if groups.len() >= MAX_GROUPS_PER_CHANNEL && !groups.contains_key(&**group) {
+                let message = format!("too many groups on {pattern}: the limit is {MAX_GROUPS_PER_CHANNEL}");
+                return Err(ProtocolError::new(Code::TooMany, message));
+            }
+        }
+
+        let new = Subscription { leases: client.lease_subscription(&new, bytes)?, ..new };
+        // Opening a channel may evict another, so do it before locking the client.
+        let literal = pattern.to_channel();
+        let eviction_key = || IdleChannels::key(client.tenant());
+        let mut channel = literal.map(|name| self.open_with_key(name.as_str(), eviction_key, now)).transpose()?;
+
+        let mut failure = None;
+        let result = client.subscribe(new, max, |old, new| {
+            match old {
+                Some(old) => self.remove_subscriber(client, old),
+                None => {
+                    self.subscriptions.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+            while let Some(opened) = &channel {
+                if opened.subscribe(client, new).is_ok() {
+                    return self.update_idle(opened);
+                }
+                match self.reopen(opened, now) {
+                    Ok(reopened) => channel = Some(reopened),
+                    Err(error) => return failure = Some(error),
+                }
+            }
+            self.matcher.subscribe(client, new);
+        });
+
+        if let Some(error) = failure {
+            self.unsubscribe(client, &pattern);
+            return Err(error);
+        }
+        self.interest.record(&pattern);
+        result.map_err(|_| limit_error())
+    }
+
+    /// Removes a subscription. Returns `true` if it existed.
+    pub fn unsubscribe(&self, client: &Client, pattern: &Pattern) -> bool {
+        self.unsubscribe_first(client, |subscription| subscription.pattern == *pattern)
+    }
+
+    /// Removes all of a client's subscriptions with this number.
+    pub fn unsubscribe_number(&self, client: &Client, number: u64) {
+        while self.unsubscribe_first(client, |subscription| subscription.number == number) {}
+    }
+
+    /// Removes the first subscription that matches `predicate`. Returns `true` if there was one.
+    pub fn unsubscribe_first(&self, client: &Client, predicate: impl Fn(&Subscription) -> bool) -> bool {
+        match client.unsubscribe(predicate) {
+            Some(subscription) => {
+                self.remove_subscription(client, &subscription);
+                true
+            }
+            None => false,
+        }
+    }
+
+    /// Unregisters a subscription that was already removed from the client's own list.
+    pub fn remove_subscription(&self, client: &Client, subscription: &Subscription) {
+        self.subscriptions.fetch_sub(1, Ordering::Relaxed);
+        self.remove_subscriber(client, subscription);
+        self.interest.record(&subscription.pattern);
+    }
+
+    fn remove_subscriber(&self, client: &Client, subscription: &Subscription) {
+        if subscription.pattern.has_wildcards() {
+            self.matcher.unsubscribe(client, subscription);
+        } else if let Some(channel) = self.find(subscription.pattern.as_str()) {
+            if channel.unsubscribe(client, subscription, self.seq_watermark(&channel.name)) {
+                self.remove(&channel);
+            } else {
+                self.update_idle(&channel);
+            }
+        }
+    }
+
+    /// Returns up to `limit` channels in name order, beginning at `start`.
+    pub fn list_from(&self, start: Bound<&str>, limit: usize) -> Vec<Arc<Channel>> {
+        let channels = self.sorted.lock();
+        let next = channels.range::<str, _>((start, Bound::Unbounded)).take(limit);
+        next.map(|(_, channel)| channel.clone()).collect()
+    }
+
+    pub fn count(&self) -> usize {
+        self.by_name.len()
+    }
+
+    pub fn subscription_count(&self) -> u64 {
+        self.subscriptions.load(Ordering::Relaxed)
+    }
+
+    /// Returns the counter for the highest sequence number of removed channels that applies to
+    /// `name`.
+    fn seq_watermark(&self, name: &str) -> &AtomicU64 {
+        if is_inbox(name) {
+            &self.last_inbox_seq
+        } else {
+            &self.last_seq
+        }
+    }
+
+    fn remove(&self, channel: &Arc<Channel>) {
+        self.by_name.remove_if(&channel.name, |_, c| Arc::ptr_eq(c, channel));
+        let mut sorted = self.sorted.lock();
+        if sorted.get(&channel.name).is_some_and(|c| Arc::ptr_eq(c, channel)) {
+            sorted.remove(&channel.name);
+        }
+        drop(sorted);
+        self.update_idle(channel);
+    }
+
+    fn reopen(&self, removed: &Arc<Channel>, now: Now) -> Result<Arc<Channel>, ProtocolError> {
+        self.remove(removed);
+        self.open_with_key(&removed.name, || removed.eviction_key, now)
+    }
+
+    /// Returns `true` if the channel is in memory, or has a non-wildcard subscriber on a peer.
+    pub fn is_in_use(&self, name: &str) -> bool {
+        self.by_name.contains_key(name) || self.remote.contains_key(name)
+    }
+
+    /// Adds the channel to the eviction candidates or removes it, according to its current state.
+    fn update_idle(&self, channel: &Arc<Channel>) {
+        let mut idle = self.idle.lock();
+        idle.set(channel, channel.is_idle());
+    }
+
+    /// Evicts one idle channel. Returns `false` if there is none.
+    fn evict_one(&self, discard_history: bool) -> bool {
+        for step in 1.. {
+            let mut idle = self.idle.lock();
+            let Some(channel) = idle.pop() else { return false };
+            match channel.try_evict(step >= MAX_SECOND_CHANCES, self.seq_watermark(&channel.name)) {
+                Some(freed) => {
+                    drop(idle);
+                    self.history.record_spill(&channel, -(freed as isize));
+                    channel.is_discarded.store(discard_history, Ordering::Relaxed);
+                    self.history.record_eviction(&channel);
+                    self.remove(&channel);
+                    return true;
+                }
+                None => idle.set(&channel, channel.is_idle()),
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,603 @@
+//! A channel: its sequence counter, subscribers and history, behind one lock.
+//!
+//! The lock orders messages. Each batch is numbered, encoded and queued while it is held, so
+//! subscribers see every origin's sequence numbers in order. No socket I/O happens under the lock.
+
+pub(crate) mod manager;
+pub(crate) mod eviction;
+pub(crate) mod metadata;
+pub mod tail;
+mod durable;
+
+use crate::turn::TurnContext;
+use crate::client::{Client, Subscription};
+use crate::routing::fan_out::FanOut;
+use crate::groups::group::ConsumerGroup;
+use crate::history::{History, RecordBuffer, HistoryIndex, Since, QUIET_CHANNEL_MESSAGES};
+use crate::routing::matcher::{Matcher, Matches, PatternNode};
+use crate::message::{Item, PublishOutcome, Publisher, DeliveryScope, MessageBatch, Audience};
+use crate::routing::remote::{self, RemoteInterests, Interest};
+use crate::routing::subscribers::Subscribers;
+use hubbub_shared::message::TRANSIENT_SEQ;
+use hubbub_shared::names::is_inbox;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::Arc;
+
+/// Maximum number of matching patterns cached per channel, to bound memory. Beyond it, every batch
+/// repeats the lookup.
+const MAX_CACHED_MATCHES: usize = 8;
+
+/// Cost of publishing a batch without subscribers, in work units (about 0.5 µs with warm caches).
+const PUBLISH_COST: usize = 128;
+/// Estimated cost of comparing a channel with one pattern, in work units.
+const PATTERN_COMPARE_COST: usize = 64;
+/// Maximum batch length while the number of receiving groups is unknown.
+const INITIAL_BATCH_LEN: usize = 16;
+/// Limit on batch length times the number of receiving groups. Amounts to about a millisecond of
+/// work.
+const MAX_GROUP_MESSAGES: usize = 2_000;
+/// A value that never equals a matcher version.
+const UNKNOWN_VERSION: u64 = u64::MAX;
+
+/// A named channel and its local state.
+pub struct Channel {
+    pub name: Arc<str>,
+    /// The creation time, in milliseconds since the Unix epoch.
+    pub created_ms: i64,
+    /// Sequence numbers start after this value. It is at least the last sequence number of any
+    /// removed channel, so a recreated channel never reuses one.
+    base_seq: u64,
+    /// Number of messages published in earlier incarnations of the server.
+    restored_messages: u64,
+    /// Selects the channel's queue in [`crate::channel::eviction::IdleChannels`].
+    pub(crate) eviction_key: u64,
+    /// The channel's ticket in the queue of idle channels, or 0 if it is not queued.
+    pub idle_ticket: AtomicU64,
+    /// The channel's ticket in the queue of channels with spilled history, or 0 if it is not
+    /// queued.
+    pub spill_ticket: AtomicU64,
+    /// Whether the channel is queued for the history writer.
+    pub is_dirty: AtomicBool,
+    /// Whether the channel was evicted because of the channel limit, which also deletes its stored
+    /// history.
+    pub is_discarded: AtomicBool,
+    /// Whether messages are committed to the database before delivery.
+    is_durable: AtomicBool,
+    /// Whether the channel is no longer in the channel table. References to it may still exist.
+    is_removed: AtomicBool,
+    /// Number of groups that received the last batch. Valid while the matcher is at
+    /// `group_count_version`.
+    group_count: AtomicUsize,
+    group_count_version: AtomicU64,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    seq: u64,
+    is_permanent: bool,
+    /// The metadata version that the messages postdate. Deletions up to this version do not affect
+    /// them.
+    epoch: i64,
+    subscribers: Option<Box<Subscribers>>,
+    /// Peers' subscriptions to exactly this channel.
+    remote: Option<Box<RemoteInterests>>,
+    history_index: HistoryIndex,
+    /// The HLC value of the last non-durable message, or 0 once it is saved.
+    unsaved_hlc: u64,
+    /// The highest sequence number seen on a durable message. The database assigns these.
+    durable_seq: u64,
+    /// Number of durable messages committed by this server.
+    committed_count: u64,
+    matched_version: Option<u64>,
+    matched: Box<[Arc<PatternNode>]>,
+    recently_used: bool,
+    is_removed: bool,
+}
+
+/// The retention limits of a durable channel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Retention {
+    /// Maximum message age, or `None` for no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seconds: Option<u64>,
+    /// Maximum total size, or `None` for no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bytes: Option<u64>,
+}
+
+/// A snapshot of the channel state that the history writer must save.
+#[derive(Debug)]
+pub struct UnsavedState {
+    pub last_seq: u64,
+    /// Total number of messages ever published to the channel.
+    pub message_count: u64,
+    /// The metadata version that the messages postdate. A later deletion makes the snapshot
+    /// obsolete.
+    pub epoch: i64,
+    /// Messages that are not in the database yet.
+    pub records: Option<Arc<RecordBuffer>>,
+    /// The HLC value up to which messages were dropped since the last save, if any were.
+    pub dropped_until: Option<u64>,
+    /// Whether the channel was removed from memory.
+    pub is_removed: bool,
+}
+
+/// The channel was removed concurrently and must be looked up again.
+#[derive(Debug)]
+pub struct ChannelRemoved;
+
+impl Channel {
+    /// Creates a channel. `restored_messages` is its message count from earlier incarnations of the
+    /// server.
+    pub fn new(name: Arc<str>, created_ms: i64, base_seq: u64, restored_messages: u64) -> Self {
+        let history_index = HistoryIndex::starting_after(base_seq);
+        let state = State { seq: base_seq, epoch: i64::MAX, history_index, ..State::default() };
+        Channel {
+            name,
+            created_ms,
+            base_seq,
+            restored_messages,
+            eviction_key: 0,
+            idle_ticket: AtomicU64::new(0),
+            spill_ticket: AtomicU64::new(0),
+            is_dirty: AtomicBool::new(false),
+            is_discarded: AtomicBool::new(false),
+            is_durable: AtomicBool::new(false),
+            is_removed: AtomicBool::new(false),
+            group_count: AtomicUsize::new(0),
+            group_count_version: AtomicU64::new(UNKNOWN_VERSION),
+            state: Mutex::new(state),
+        }
+    }
+
+    /// Creates a temporary channel that serves one batch and is not in the channel table.
+    pub fn unregistered(name: Arc<str>, now_ms: i64, base_seq: u64) -> Self {
+        Channel { is_removed: AtomicBool::new(true), ..Channel::new(name, now_ms, base_seq, 0) }
+    }
+
+    /// Numbers a batch, delivers it and appends it to the history. Also returns whether the history
+    /// log is full.
+    pub fn publish(
+        self: &Arc<Self>,
+        publisher: &Publisher<'_>,
+        items: &[Item<'_>],
+        origin: &str,
+        matcher: &Matcher,
+        history: &History,
+        turn: &mut TurnContext,
+    ) -> Result<(PublishOutcome, bool), ChannelRemoved> {
+        let mut state = self.state.lock();
+        if state.is_removed {
+            return Err(ChannelRemoved);
+        }
+
+        let is_transient = publisher.scope == DeliveryScope::Transient;
+        debug_assert!(!is_transient || items.len() == 1);
+        let first_seq = if is_transient { TRANSIENT_SEQ } else { state.seq + 1 };
+        state.seq += if is_transient { 0 } else { items.len() as u64 };
+        state.recently_used = true;
+
+        turn.consume_budget(PUBLISH_COST);
+        let version = matcher.version_with_groups();
+        let uncached = state.refresh_matched(&self.name, matcher, turn);
+        let state = &mut *state;
+        let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&state.matched);
+        let (at, first_id) = (turn.timestamp, history.next_id(turn.now.unix_ms, items.len()));
+        let batch = MessageBatch {
+            channel: &self.name,
+            origin,
+            from: publisher.name,
+            at: &at,
+            first_seq,
+            first_id,
+            items,
+            idempotency_keys: publisher.idempotency_keys,
+            previous_position: 0,
+        };
+
+        let (mut served, mut receivers, mut groups) = (None, 0, 0);
+        if state.subscribers.is_some() || !nodes.is_empty() {
+            let mut fan_out = FanOut::new(&batch, publisher, None, turn);
+            served = fan_out.deliver_local(state.subscribers.as_deref(), nodes);
+            (receivers, groups) = (fan_out.receivers, fan_out.per_message_load);
+        }
+
+        if publisher.scope != DeliveryScope::Server && (state.remote.is_some() || !nodes.is_empty()) {
+            let exact = state.remote.iter().flat_map(|interests| interests.iter());
+            let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
+            let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
+            groups += interests.clone().map(|entry| entry.interest.groups.len()).sum::<usize>();
+            receivers += remote::forward(
+                &batch,
+                interests,
+                |group| served.as_ref().is_some_and(|served| served.contains(group)),
+                turn,
+            );
+        }
+
+        self.group_count.store(groups, Ordering::Relaxed);
+        self.group_count_version.store(version, Ordering::Relaxed);
+        let published = PublishOutcome { first_seq, first_id, receivers };
+        if is_transient {
+            return Ok((published, false));
+        }
+
+        let mut is_full = false;
+        if history.limits.messages > 0 && !is_inbox(&self.name) {
+            state.unsaved_hlc = first_id.hlc + (items.len() as u64).saturating_sub(1);
+            let mut log = history.log.lock();
+            let first = (first_seq, first_id.hlc, at.unix_ms());
+            let first_offset = state.history_index.append(&mut log, publisher, items, first, history.limits);
+            if !std::mem::replace(&mut state.history_index.is_registered, true) {
+                log.register(self.clone(), first_offset);
+                history.notify_writer();
+            }
+            is_full = log.is_full();
+        } else {
+            // The message count must still be saved.
+            history.mark_changed(self);
+        }
+        Ok((published, is_full))
+    }
+
+    /// Returns the maximum batch length. It shrinks with the number of groups, because each costs
+    /// as much per message as a subscriber costs per batch.
+    #[inline]
+    pub fn max_batch_len(&self, matcher: &Matcher) -> usize {
+        if self.group_count_version.load(Ordering::Relaxed) != matcher.version_with_groups() {
+            return INITIAL_BATCH_LEN;
+        }
+        MAX_GROUP_MESSAGES
+            .checked_div(self.group_count.load(Ordering::Relaxed))
+            .map_or(usize::MAX, |len| len.max(1))
+    }
+
+    /// Delivers an already numbered batch to local subscribers, without storing or forwarding it.
+    pub fn deliver(
+        &self,
+        batch: &MessageBatch<'_>,
+        publisher: &Publisher<'_>,
+        audience: Audience<'_>,
+        matcher: &Matcher,
+        turn: &mut TurnContext,
+    ) -> Result<u64, ChannelRemoved> {
+        let mut state = self.state.lock();
+        if state.is_removed {
+            return Err(ChannelRemoved);
+        }
+
+        state.recently_used = true;
+        if batch.first_id.position().is_some() {
+            state.durable_seq = state.durable_seq.max(batch.last_seq());
+        }
+
+        let uncached = state.refresh_matched(&self.name, matcher, turn);
+        let nodes: &[Arc<PatternNode>] = uncached.as_deref().unwrap_or(&state.matched);
+        let mut fan_out = FanOut::new(batch, publisher, Some(audience), turn);
+        fan_out.deliver_local(state.subscribers.as_deref(), nodes);
+        Ok(fan_out.receivers)
+    }
+
+    /// Delivers a batch to one member of `group`, preferring local members. Returns `false` if
+    /// there is no member.
+    pub(crate) fn redeliver(
+        &self,
+        batch: &MessageBatch<'_>,
+        group: &str,
+        matcher: &Matcher,
+        turn: &mut TurnContext,
+    ) -> Result<bool, ChannelRemoved> {
+        let audience = Audience { ungrouped: false, groups: &[group] };
+        if self.deliver(batch, &Publisher::named(batch.from, DeliveryScope::Server), audience, matcher, turn)? > 0 {
+            return Ok(true);
+        }
+
+        let (state, nodes) = (self.state.lock(), matcher.matching(&self.name).nodes);
+        let exact = state.remote.iter().flat_map(|interests| interests.iter());
+        let wildcard: SmallVec<[_; 4]> = nodes.iter().map(|node| node.remote.read()).collect();
+        let interests = exact.chain(wildcard.iter().flat_map(|interests| interests.iter()));
+        Ok(remote::forward_to_group(batch, interests, group, turn))
+    }
+
+    /// Replaces the peers' interest in this channel.
+    pub fn set_remote(&self, interests: RemoteInterests) {
+        self.state.lock().remote = (!interests.is_empty()).then(|| Box::new(interests));
+        self.group_count_version.store(UNKNOWN_VERSION, Ordering::Relaxed);
+    }
+
+    /// Returns the local subscriber counts, excluding wildcard subscriptions.
+    pub fn interest(&self) -> Interest {
+        self.state.lock().subscribers.as_deref().map(Subscribers::interest).unwrap_or_default()
+    }
+
+    pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) -> Result<(), ChannelRemoved> {
+        let mut state = self.state.lock();
+        if state.is_removed {
+            return Err(ChannelRemoved);
+        }
+        state.subscribers.get_or_insert_default().add(client, subscription);
+        if subscription.limits_batch_size() {
+            self.group_count_version.store(UNKNOWN_VERSION, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    pub fn attach_group(&self, group: &Arc<ConsumerGroup>) -> Result<(), ChannelRemoved> {
+        let mut state = self.state.lock();
+        if state.is_removed {
+            return Err(ChannelRemoved);
+        }
+        state.subscribers.get_or_insert_default().attach_group(group);
+        self.group_count_version.store(UNKNOWN_VERSION, Ordering::Relaxed);
+        Ok(())
+    }
+
+    pub fn detach_group(&self, group: &ConsumerGroup) {
+        let mut state = self.state.lock();
+        if let Some(subscribers) = &mut state.subscribers {
+            subscribers.detach_group(group);
+            if subscribers.is_empty() {
+                state.subscribers = None;
+            }
+        }
+    }
+
+    /// Removes a subscription's handler. Delivery is blocked while `flush` runs.
+    pub(crate) fn remove_handler(
+        &self,
+        client: &Arc<Client>,
+        subscription: &Subscription,
+        flush: impl FnOnce(),
+    ) {
+        if let Some(subscribers) = &mut self.state.lock().subscribers {
+            subscribers.remove_handler(client, subscription, flush);
+        }
+    }
+
+    /// Removes a subscriber. Returns `true` if the channel is now removed.
+    ///
+    /// An idle channel is removed if it is an inbox or was never published to. `last_seq` is then
+    /// raised to its last sequence number.
+    pub fn unsubscribe(&self, client: &Client, subscription: &Subscription, last_seq: &AtomicU64) -> bool {
+        let mut state = self.state.lock();
+        if let Some(subscribers) = state.subscribers.as_mut() {
+            subscribers.remove(client, subscription);
+            if subscribers.is_empty() {
+                state.subscribers = None;
+            }
+        }
+
+        let is_disposable =
+            state.seq == self.base_seq && self.restored_messages == 0 && state.durable_seq == 0 || is_inbox(&self.name);
+        if is_disposable && state.is_idle() {
+            last_seq.fetch_max(state.seq, Ordering::AcqRel);
+            state.is_removed = true;
+            self.is_removed.store(true, Ordering::Relaxed);
+        }
+        state.is_removed
+    }
+
+    pub(crate) fn configure(&self, is_permanent: bool, is_durable: bool) -> Result<(), ChannelRemoved> {
+        let mut state = self.state.lock();
+        if state.is_removed {
+            return Err(ChannelRemoved);
+        }
+        state.is_permanent = is_permanent;
+        self.is_durable.store(is_durable, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Lowers the channel's epoch to at most `epoch`. A new channel starts at `i64::MAX`.
+    pub(crate) fn clamp_epoch(&self, epoch: i64) {
+        let mut state = self.state.lock();
+        state.epoch = state.epoch.min(epoch);
+    }
+
+    /// Applies the deletion with this metadata version, unless the channel is newer. Returns the
+    /// number of bytes freed.
+    ///
+    /// Drops the history, and removes the channel if it has no subscribers. See
+    /// [`Channel::try_evict`] for `last_seq`.
+    pub(crate) fn delete(&self, version: i64, last_seq: &AtomicU64) -> usize {
+        let mut state = self.state.lock();
+        if state.epoch >= version {
+            return 0;
+        }
+        if state.subscribers.is_some() {
+            state.epoch = version;
+        } else {
+            // Leave the epoch unchanged, so that the history writer does not save the channel's
+            // counts.
+            last_seq.fetch_max(state.seq, Ordering::AcqRel);
+            state.is_removed = true;
+            self.is_removed.store(true, Ordering::Relaxed);
+        }
+        state.unsaved_hlc = 0;
+        state.clear_history()
+    }
+
+    /// Returns the total number of messages published since the channel was created.
+    pub fn message_count(&self) -> u64 {
+        let state = self.state.lock();
+        self.restored_messages + state.seq - self.base_seq + state.committed_count
+    }
+
+    pub fn last_seq(&self) -> u64 {
+        self.state.lock().seq
+    }
+
+    /// Returns `true` if the channel is durable or removed, so that publishers cannot use the fast
+    /// path.
+    #[inline]
+    pub fn needs_slow_path(&self) -> bool {
+        self.is_durable.load(Ordering::Relaxed) || self.is_removed.load(Ordering::Relaxed)
+    }
+
+    /// Returns `true` if messages are committed to the database before delivery.
+    #[inline]
+    pub fn is_durable(&self) -> bool {
+        self.is_durable.load(Ordering::Relaxed)
+    }
+
+    /// Returns up to `limit` subscribers, excluding wildcard subscriptions.
+    pub fn clients(&self, limit: usize) -> Vec<Arc<Client>> {
+        let state = self.state.lock();
+        state.subscribers.iter().flat_map(|subscribers| subscribers.clients()).take(limit).cloned().collect()
+    }
+
+    /// Returns the number of subscribers, excluding wildcard subscriptions.
+    pub fn subscriber_count(&self) -> usize {
+        self.state.lock().subscribers.as_deref().map_or(0, Subscribers::len)
+    }
+
+    /// Copies the newest `limit` messages that match `since`, so that a reply can be built without
+    /// holding the lock.
+    pub fn read_history(&self, since: Since, limit: usize, history: &History) -> RecordBuffer {
+        let state = self.state.lock();
+        state.history_index.read(&history.log.lock(), since, limit, state.seq, history.limits)
+    }
+
+    /// Processes the channel after it was checked out from the log, either to drop a segment or to
+    /// save the channel.
+    ///
+    /// Copies its records into the spill buffer, or registers it with a later segment. If records
+    /// were copied, returns the change in the spill buffer's size in bytes.
+    pub fn spill_from_log(self: &Arc<Self>, history: &History, is_saving: bool) -> Option<isize> {
+        let mut state = self.state.lock();
+        let State { seq, is_permanent, is_removed, ref mut history_index, .. } = *state;
+        let mut log = history.log.lock();
+        let (log_only, needed_from) = (history_index.unspilled_count(seq), history_index.needed_from());
+        let is_still_needed = !is_saving && log_only > 0 && !is_removed;
+
+        if is_still_needed && !log.is_in_oldest_segment(needed_from) {
+            log.check_in(0);
+            log.register(self.clone(), needed_from);
+            return None;
+        }
+        if is_still_needed && log.is_under_pressure() && !is_permanent && log_only > QUIET_CHANNEL_MESSAGES {
+            // Spill space is scarce, so reserve it for quiet channels.
+            log.check_in(0);
+            let end = log.end();
+            log.register(self.clone(), end);
+            return None;
+        }
+
+        history_index.is_registered = false;
+        if log_only == 0 || is_removed {
+            log.check_in(0);
+            return None;
+        }
+
+        let before = history_index.memory();
+        let bytes = history_index.spill(&log, seq, history.limits);
+        log.check_in(bytes);
+        Some(history_index.memory() as isize - before as isize)
+    }
+
+    /// Returns the state to save. Call this after [`History::next_changed`].
+    pub fn unsaved(&self) -> UnsavedState {
+        let state = self.state.lock();
+        UnsavedState {
+            last_seq: state.seq,
+            message_count: self.restored_messages + state.seq - self.base_seq + state.committed_count,
+            epoch: state.epoch,
+            records: state.history_index.unsaved(),
+            dropped_until: if state.is_removed {
+                Some(state.unsaved_hlc).filter(|hlc| *hlc > 0)
+            } else {
+                state.history_index.dropped_until()
+            },
+            is_removed: state.is_removed,
+        }
+    }
+
+    pub fn has_spilled(&self) -> bool {
+        self.state.lock().history_index.memory() > 0
+    }
+
+    /// Records that messages up to `seq` are in the database. Returns the change in the spill
+    /// buffer's size in bytes.
+    pub fn mark_saved(&self, seq: u64) -> isize {
+        let mut state = self.state.lock();
+        let before = state.history_index.memory();
+        state.history_index.mark_saved(seq);
+        if seq == state.seq {
+            state.unsaved_hlc = 0;
+        }
+        state.history_index.memory() as isize - before as isize
+    }
+
+    /// Returns `true` if the channel can be evicted: it is not permanent and has no subscribers.
+    pub fn is_idle(&self) -> bool {
+        let state = self.state.lock();
+        !state.is_removed && state.is_idle()
+    }
+
+    /// Removes the channel if it is idle and, unless `force` is set, unused since the last call.
+    /// Returns the number of bytes freed.
+    ///
+    /// `last_seq` is raised to the channel's last sequence number before the removal becomes
+    /// visible.
+    pub fn try_evict(&self, force: bool, last_seq: &AtomicU64) -> Option<usize> {
+        let mut state = self.state.lock();
+        if !state.is_idle() || std::mem::take(&mut state.recently_used) && !force {
+            return None;
+        }
+
+        last_seq.fetch_max(state.seq, Ordering::AcqRel);
+        state.is_removed = true;
+        self.is_removed.store(true, Ordering::Relaxed);
+        (state.matched, state.matched_version) = Default::default();
+        Some(state.clear_history())
+    }
+
+    /// Drops the spill buffer if it exceeds `threshold` bytes, and returns the number of bytes
+    /// freed. Permanent channels are exempt unless `threshold` is 0.
+    pub fn drop_spilled(&self, threshold: usize) -> Option<usize> {
+        let mut state = self.state.lock();
+        let freed = state.history_index.memory();
+        if threshold > 0 && (freed <= threshold || state.is_permanent) {
+            return None;
+        }
+        state.history_index.drop_spilled();
+        Some(freed)
+    }
+}
+
+impl State {
+    fn is_idle(&self) -> bool {
+        self.subscribers.is_none() && !self.is_permanent
+    }
+
+    /// Refreshes the cache of matching patterns. If there are too many to cache, returns them
+    /// instead.
+    fn refresh_matched(
+        &mut self,
+        name: &str,
+        matcher: &Matcher,
+        turn: &mut TurnContext,
+    ) -> Option<Vec<Arc<PatternNode>>> {
+        if self.matched_version == Some(matcher.version()) {
+            return None;
+        }
+        let Matches { version, nodes, compared } = matcher.matching(name);
+        turn.consume_budget(PATTERN_COMPARE_COST * compared);
+        if nodes.len() > MAX_CACHED_MATCHES {
+            (self.matched_version, self.matched) = (None, Box::default());
+            return Some(nodes);
+        }
+        (self.matched_version, self.matched) = (Some(version), nodes.into_boxed_slice());
+        None
+    }
+
+    /// Drops all messages and returns the number of bytes freed.
+    fn clear_history(&mut self) -> usize {
+        let freed = self.history_index.memory();
+        self.history_index.clear(self.seq);
+        freed
+    }
+}

@@ -1,0 +1,248 @@
+//! This server's position in the global order of durable messages.
+//!
+//! The database assigns each durable message a position under its commit lock, and every server
+//! delivers these messages in position order across all channels. The next batch in order is
+//! delivered as it arrives, from a local commit or a link. An out-of-order batch is dropped, and
+//! the server catches up from the database instead. The same mechanism covers lost links, crashed
+//! servers and in-doubt commits.
+
+use crate::client::Client;
+use crate::message::MessageBatch;
+use futures::task::AtomicWaker;
+use hubbub_shared::message::id::MessageId;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::task::{Context, Poll};
+
+/// Maximum number of overtaken batches to track, typically a few minutes' worth.
+const MAX_OVERTAKEN: usize = 4_096;
+
+/// Orders the delivery of durable messages. Must not be locked while a channel or client is locked.
+#[derive(Default)]
+pub struct Tail {
+    origin: OnceLock<Arc<str>>,
+    state: Mutex<TailState>,
+    /// Whether the server must catch up from the database.
+    is_behind: AtomicBool,
+    reader: AtomicWaker,
+}
+
+/// The state of a [`Tail`]. Holding its lock blocks the delivery of durable messages.
+#[derive(Default)]
+pub struct TailState {
+    position: u64,
+    /// The highest HLC value assigned by earlier incarnations.
+    started_after: u64,
+    /// The local publishers of undelivered batches, in position order.
+    publishers: VecDeque<LocalPublisher>,
+    /// Batches that were delivered after a message with a higher ID. Each entry holds the position
+    /// before the batch and the highest HLC value seen by then.
+    overtaken: VecDeque<(u64, u64)>,
+    /// Clients that have missed durable messages, by client key, each with the last position it
+    /// received.
+    lagging: HashMap<u64, (Weak<Client>, u64)>,
+}
+
+/// The local connection that published a durable batch.
+#[derive(Clone)]
+pub struct LocalPublisher {
+    /// The positions of the batch's messages.
+    pub positions: Range<u64>,
+    /// The name under which the batch was published.
+    pub name: Arc<str>,
+    pub client: Arc<Client>,
+    /// Whether the publisher receives its own messages.
+    pub echo: bool,
+}
+
+impl Tail {
+    /// Initializes the tail with the database's last `position` and the current HLC value. Must be
+    /// called before any client connects.
+    pub fn start(&self, origin: &str, position: u64, hlc: u64) {
+        let _ = self.origin.set(origin.into());
+        *self.state.lock() = TailState { position, started_after: hlc, ..TailState::default() };
+    }
+
+    /// Returns the `origin` of all durable messages, or `None` if the servers share no database.
+    #[inline]
+    pub fn origin(&self) -> Option<&Arc<str>> {
+        self.origin.get()
+    }
+
+    /// Locks the state, waiting for any delivery in progress.
+    pub fn lock(&self) -> MutexGuard<'_, TailState> {
+        self.state.lock()
+    }
+
+    /// Wakes the task that catches up from the database.
+    pub fn request_read(&self) {
+        self.is_behind.store(true, Ordering::Release);
+        self.reader.wake();
+    }
+
+    /// Polls for a call to [`Tail::request_read`].
+    pub fn poll_behind(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.reader.register(context.waker());
+        if self.is_behind.swap(false, Ordering::AcqRel) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
+    }
+}
+
+impl TailState {
+    /// Returns the position up to which this server has delivered all durable messages.
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Returns the position up to which a client has received the durable messages of all its subscriptions.
+    pub fn position_of(&self, client: &Client) -> u64 {
+        self.lagging.get(&client.key).map_or(self.position, |(_, position)| *position)
+    }
+
+    /// Returns a position that had already been delivered when this server delivered the
+    /// non-durable message at `hlc`, or `None` if that message predates this incarnation.
+    pub fn position_at(&self, hlc: u64) -> Option<u64> {
+        let overtaken = self.overtaken.iter().find(|(_, overtaking)| hlc <= *overtaking);
+        (hlc > self.started_after)
+            .then(|| overtaken.map_or(self.position, |(before, _)| *before).min(hlc))
+    }
+
+    /// Registers the publisher of a batch. Call this before committing, because the batch may be
+    /// read back before the commit returns.
+    pub fn add_publisher(&mut self, publisher: LocalPublisher) {
+        self.publishers.push_back(publisher);
+    }
+
+    /// Unregisters the publisher of the batch that starts at `first`, after its transaction has
+    /// failed.
+    pub fn remove_publisher(&mut self, first: MessageId) {
+        if let Ok(index) = self.publishers.binary_search_by_key(&first.hlc, |publisher| publisher.positions.start) {
+            self.publishers.remove(index);
+        }
+    }
+
+    /// Records that a client missed the durable messages after `position` because the database was
+    /// unavailable.
+    ///
+    /// A later message would move the client's cursor past the gap, so durable delivery pauses
+    /// until the client is closed.
+    pub fn add_lagging(&mut self, client: &Arc<Client>, position: u64) {
+        if self.lagging.len() == self.lagging.capacity() {
+            self.lagging.retain(|_, (client, _)| client.strong_count() > 0);
+        }
+        let position = position.min(self.position_of(client));
+        self.lagging.insert(client.key, (Arc::downgrade(client), position));
+    }
+
+    /// Returns the lagging clients. Each must be closed and then passed to
+    /// [`TailState::remove_lagging`].
+    pub fn lagging(&self) -> Vec<(u64, Option<Arc<Client>>)> {
+        self.lagging.iter().map(|(key, (client, _))| (*key, client.upgrade())).collect()
+    }
+
+    pub fn remove_lagging(&mut self, key: u64) {
+        self.lagging.remove(&key);
+    }
+
+    /// Advances to `position`, given that no undelivered messages lie between `previous` and
+    /// `position`.
+    ///
+    /// Returns `false` if the tail has not reached `previous`, or if any client is lagging.
+    pub fn skip(&mut self, previous: u64, position: u64) -> bool {
+        if previous > self.position || !self.lagging.is_empty() {
+            return false;
+        }
+        self.position = self.position.max(position);
+        true
+    }
+
+    /// Advances past a batch if it is next in order. Returns the number of its messages that were
+    /// already delivered, and its local publisher.
+    ///
+    /// `last_hlc` is the highest HLC value that this server has seen.
+    pub(crate) fn advance(
+        &mut self,
+        batch: &MessageBatch<'_>,
+        last_hlc: u64,
+    ) -> Option<(usize, Option<LocalPublisher>)> {
+        let (before, first) = (self.position, batch.first_id.hlc);
+        let last = first + batch.items.len().saturating_sub(1) as u64;
+        if !self.skip(batch.previous_position, last) {
+            return None;
+        }
+        if last <= before {
+            return Some((batch.items.len(), None));
+        }
+
+        if last_hlc > last {
+            if self.overtaken.len() == MAX_OVERTAKEN {
+                self.overtaken.pop_front();
+            }
+            self.overtaken.push_back((before, last_hlc));
+        }
+
+        while self.publishers.pop_front_if(|publisher| publisher.positions.end <= first).is_some() {}
+        // After a rollback, a peer may have reused the same positions.
+        let matches_batch =
+            |publisher: &&LocalPublisher| publisher.positions.contains(&first) && *publisher.name == *batch.from;
+        let publisher = self.publishers.front().filter(matches_batch).cloned();
+        while self.publishers.pop_front_if(|publisher| publisher.positions.end <= last + 1).is_some() {}
+        Some(((before + 1).saturating_sub(first) as usize, publisher))
+    }
+
+    /// Returns the end of the registered batch that contains `position`, or else the start of the
+    /// next registered batch.
+    pub fn batch_boundary(&self, position: u64) -> Option<u64> {
+        let next = self.publishers.iter().map(|publisher| &publisher.positions).find(|positions| position < positions.end)?;
+        Some(if position < next.start { next.start } else { next.end })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Item, Timestamp};
+    use hubbub_shared::encoding::Payload;
+
+    /// Advances past a batch of three messages, and returns how many were already delivered.
+    fn advance(tail: &mut TailState, previous_position: u64, first: u64, last_hlc: u64) -> Option<usize> {
+        let items = [(); 3].map(|()| Item::new(Payload::Text("x")));
+        let batch = MessageBatch {
+            channel: "ops",
+            origin: "hub-1",
+            from: "ann",
+            at: &Timestamp::from_unix_ms(0),
+            first_seq: 1,
+            first_id: MessageId::durable(first),
+            items: &items,
+            idempotency_keys: &[],
+            previous_position,
+        };
+        tail.advance(&batch, last_hlc).map(|(delivered, _)| delivered)
+    }
+
+    #[test]
+    fn messages_are_delivered_once_in_order() {
+        let mut tail = TailState::default();
+        assert_eq!(advance(&mut tail, 12, 20, 0), None);
+        assert_eq!(advance(&mut tail, 0, 10, 0), Some(0));
+        assert_eq!(advance(&mut tail, 0, 10, 0), Some(3));
+
+        // A page read from the database ended in the middle of the next batch.
+        assert!(tail.skip(12, 20));
+        assert_eq!((advance(&mut tail, 12, 20, 0), tail.position()), (Some(1), 22));
+    }
+
+    #[test]
+    fn id_maps_to_position_before_overtaken_batches() {
+        let mut tail = TailState { position: 3, started_after: 5, ..TailState::default() };
+        advance(&mut tail, 3, 10, 15);
+        assert_eq!([5, 15, 16].map(|hlc| tail.position_at(hlc)), [None, Some(3), Some(12)]);
+    }
+}

@@ -1,0 +1,697 @@
+//! A connected client: its identity, subscriptions and outbox.
+
+pub(crate) mod manager;
+pub(crate) mod pending;
+pub(crate) mod principal;
+
+use crate::turn::TurnContext;
+use crate::outbox::format::Format;
+use crate::outbox::Outbox;
+use crate::outbox::pipe::Pipe;
+use crate::client::principal::Principal;
+use crate::quota::{Admission, Lease, Quota, RateLimiter, Resource, Tenant};
+use crate::outbox::stream::Stream;
+use crate::time::{seconds, Now, Timestamp};
+use crossbeam_utils::atomic::AtomicCell;
+use futures::task::AtomicWaker;
+use hubbub_shared::encoding::{MessageRef, Outgoing};
+use hubbub_shared::names::{ClientName, Pattern};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::ClientInfo;
+use parking_lot::Mutex;
+use std::collections::HashSet;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use uuid::Uuid;
+
+/// Maximum number of welcome texts tracked per client, after which no more are shown. Bounds the
+/// memory of a client that messages many others.
+const MAX_WELCOMED: usize = 1_000;
+
+/// A connected client.
+pub struct Client {
+    /// The connection ID used on the wire.
+    pub id: Uuid,
+    /// A compact, process-local ID, used as the key in subscriber tables.
+    pub key: u64,
+    pub addr: SocketAddr,
+    pub connected: Now,
+    pub outbox: Outbox,
+    /// Number of messages that the client has published or sent.
+    pub messages_in: AtomicU64,
+    /// Bytes held by requests that are awaiting a reply.
+    pub pending_bytes: AtomicU64,
+    /// Number of live [`PendingCommand`](crate::PendingCommand) guards.
+    pub(crate) pending: AtomicU32,
+    /// Whether a command with a lot of output is waiting for the outbox to drain.
+    pub awaits_drain: AtomicBool,
+    /// Wakes the connection's task when the client is closed or an awaited reply arrives.
+    pub waker: AtomicWaker,
+    /// The quota and connection leases. No other client lock may be acquired while this one is
+    /// held.
+    pub admission: Mutex<Admission>,
+    /// Set while the client is anonymous and its address has too many connections. It may then only
+    /// log in.
+    pub is_over_quota: AtomicBool,
+    stream: Option<Box<dyn Stream>>,
+    pipe: OnceLock<Arc<Pipe>>,
+    /// The format used until the protocol is detected.
+    initial_format: &'static Format,
+    format: OnceLock<&'static Format>,
+    /// Overrides `format` while an HTTP connection is streaming messages.
+    stream_format: AtomicCell<Option<&'static Format>>,
+    /// Whether the client has requested message IDs.
+    wants_ids: AtomicBool,
+    /// Whether this connection has opted out of direct messages.
+    direct_disabled: AtomicBool,
+    /// Whether the principal is authorized to receive direct messages.
+    direct_allowed: AtomicBool,
+    state: Mutex<State>,
+}
+
+struct State {
+    name: ClientName,
+    login: Option<Arc<Login>>,
+    is_closed: bool,
+    /// Sorted by subscription number.
+    subscriptions: Vec<Subscription>,
+    /// Boxed because few clients need it.
+    extra: Option<Box<ExtraState>>,
+}
+
+impl State {
+    /// Returns the index of the subscription that `new` replaces. Uses a binary search if `new` has
+    /// a handler.
+    fn find(&self, new: &Subscription) -> Option<usize> {
+        let range =
+            if new.handler.is_some() { self.range_with_number(new.number) } else { 0..self.subscriptions.len() };
+        range.into_iter().find(|index| self.subscriptions[*index].replaces(new))
+    }
+
+    /// Returns the index range of the subscriptions with the given number.
+    fn range_with_number(&self, number: u64) -> Range<usize> {
+        let subscriptions = &self.subscriptions;
+        subscriptions.partition_point(|existing| existing.number < number)..subscriptions.partition_point(|existing| existing.number <= number)
+    }
+
+    fn insert(&mut self, new: Subscription) {
+        /// Shorter lists grow one element at a time, because spare capacity adds up over many
+        /// clients.
+        const EXACT_GROWTH_LIMIT: usize = 64;
+        if self.subscriptions.len() < EXACT_GROWTH_LIMIT {
+            self.subscriptions.reserve_exact(1);
+        }
+        self.subscriptions.insert(self.range_with_number(new.number).end, new);
+    }
+}
+
+#[derive(Default)]
+struct ExtraState {
+    welcome: Option<String>,
+    agent: Option<String>,
+    /// The original client address, as reported by a proxy.
+    forwarded_ip: Option<IpAddr>,
+    /// Keys of the local clients whose welcome text this client has been shown.
+    welcomed_by: HashSet<u64>,
+    /// IDs of the remote clients that have been shown this client's welcome text.
+    greeted: HashSet<Box<str>>,
+    /// Protocol-specific bytes that replace the close reason.
+    close_frame: Option<Box<[u8]>>,
+    trailer: Option<Trailer>,
+}
+
+/// Appends the final bytes of a connection. Receives the error code if the hub closed the
+/// connection with one.
+type Trailer = Box<dyn FnOnce(Option<Code>, &mut Vec<u8>) + Send>;
+
+/// The authentication state of a connection.
+#[derive(Debug)]
+pub struct Login {
+    /// Unique per login.
+    pub number: u32,
+    pub principal: Principal,
+}
+
+/// The owner of a connection. Connections with the same owner may share a name.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Owner {
+    Account(Arc<str>),
+    /// An anonymous client, identified by its address.
+    Address(IpAddr),
+}
+
+impl Owner {
+    /// Returns the owner for an account or, failing that, an address. All loopback addresses are
+    /// treated as one.
+    pub fn new(account: Option<Arc<str>>, ip: IpAddr) -> Owner {
+        match (account, ip.to_canonical()) {
+            (Some(account), _) => Owner::Account(account),
+            (None, ip) if ip.is_loopback() => Owner::Address(Ipv4Addr::LOCALHOST.into()),
+            (None, ip) => Owner::Address(ip),
+        }
+    }
+
+    /// Replaces a loopback address with `host`, so that owners can be compared across servers.
+    pub fn with_host(self, host: IpAddr) -> Owner {
+        match self {
+            Owner::Address(ip) if ip.is_loopback() => Owner::new(None, host),
+            owner => owner,
+        }
+    }
+}
+
+impl Login {
+    pub fn is_authenticated(&self) -> bool {
+        self.principal != Principal::Anonymous
+    }
+
+    /// Returns the account name, if the principal is an account.
+    pub fn account(&self) -> Option<&str> {
+        self.principal.account().map(|account| &*account.name)
+    }
+}
+
+/// Delivery settings for one member of a consumer group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConsumerConfig {
+    /// Maximum number of unacknowledged jobs.
+    pub max_in_flight: usize,
+    pub ack_timeout: Duration,
+    /// Maximum number of delivery attempts per job.
+    pub max_attempts: u32,
+}
+
+/// Intercepts a subscription's messages before they are queued, for protocols that count deliveries
+/// or await acknowledgments.
+///
+/// Handlers run under the channel's lock, so they must not publish or subscribe.
+pub trait Handler: Send + Sync {
+    /// Decides how to deliver a batch. `publisher` is the [`Client::key`] of the publisher, if it
+    /// is local.
+    fn on_messages<'a>(
+        &self,
+        messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
+        publisher: Option<u64>,
+        turn: &mut TurnContext,
+    ) -> HandlerAction;
+
+    /// Returns the filter that a batch's channel must pass before the handler is called.
+    fn filter(&self) -> Option<&dyn ChannelFilter> {
+        None
+    }
+
+    /// Called with the group's internal name whenever the subscription joins a group.
+    fn set_group(&self, _group: &Arc<str>) {}
+
+    /// Returns `true` if the subscription's group may select it for the next message.
+    fn has_capacity(&self) -> bool {
+        true
+    }
+
+    /// Replaces [`Handler::on_messages`] for batches with very large messages, so that
+    /// subscriptions can share the encoded bytes.
+    ///
+    /// Returns how many of the `count` messages to deliver, and the subscription number with which
+    /// to encode a template of each. Handlers that return the same number share the templates.
+    /// Returning `None` falls back to `on_messages`.
+    fn accept_templates(&self, _count: usize) -> Option<(usize, u64)> {
+        None
+    }
+
+    /// Appends this subscription's version of a template's header, and returns the offset at which
+    /// the shared remainder starts.
+    fn rewrite_head(&self, _template: &[u8], _out: &mut Vec<u8>) -> usize {
+        0
+    }
+}
+
+/// Restricts a wildcard subscription to the channels that its client may read. It runs under the channel's lock.
+pub trait ChannelFilter {
+    /// Returns `true` if the subscription may receive messages from `channel`.
+    fn passes(&self, channel: &str, turn: &mut TurnContext) -> bool;
+}
+
+/// The result of [`Handler::on_messages`].
+pub enum HandlerAction {
+    /// `QueueFirst(count, number)`: the hub queues the first `count` messages, encoded with
+    /// subscription number `number`. Clients can share the encoded bytes.
+    QueueFirst(usize, u64),
+    /// The handler has queued the messages itself.
+    Handled,
+}
+
+/// A client's subscription to a channel or pattern.
+#[derive(Clone)]
+pub struct Subscription {
+    pub pattern: Pattern,
+    /// The group among whose members the messages are distributed, if any.
+    pub group: Option<Arc<str>>,
+    /// The name that the client chose for a group without acknowledgments. `group` is derived from
+    /// it and the client's permissions.
+    pub group_name: Option<Arc<str>>,
+    /// A client-assigned identifier, which some protocols include in each message.
+    pub number: u64,
+    /// Set if the client is a member of a consumer group (see [`crate::groups`]).
+    pub consumer_config: Option<ConsumerConfig>,
+    /// A subscription with a handler receives its own copy of each message, and may coexist with
+    /// differently numbered subscriptions to the same pattern. Subscriptions without one share a
+    /// single copy per client.
+    pub handler: Option<Arc<dyn Handler>>,
+    /// Quota leases for memory, the channel and the group. Set when the subscription is added.
+    pub leases: [Lease; 3],
+}
+
+impl Subscription {
+    /// Creates a subscription without a group, number or handler.
+    pub fn new(pattern: Pattern) -> Subscription {
+        Subscription {
+            pattern,
+            group: None,
+            group_name: None,
+            number: 0,
+            consumer_config: None,
+            handler: None,
+            leases: Default::default(),
+        }
+    }
+
+    /// Returns `true` if the subscription may need per-message work, because it has a group, a
+    /// handler or a filter.
+    pub(crate) fn limits_batch_size(&self) -> bool {
+        self.group.is_some() || self.handler.is_some() || self.number != 0
+    }
+
+    /// Returns `true` if adding this subscription would replace `other`.
+    pub fn replaces(&self, other: &Subscription) -> bool {
+        (self.handler.is_none() || self.number == other.number) && self.pattern == other.pattern
+    }
+}
+
+/// The state of a closed client that is still needed for cleanup.
+pub struct ClosedClient {
+    pub name: ClientName,
+    pub subscriptions: Vec<Subscription>,
+    /// Protocol-specific bytes that replace the close reason.
+    pub close_frame: Option<Box<[u8]>>,
+    /// See [`Client::set_trailer`].
+    pub trailer: Option<Trailer>,
+}
+
+impl Client {
+    /// Creates a client. Without a `stream`, as in tests, its output is never written.
+    pub fn new(
+        key: u64,
+        name: ClientName,
+        addr: SocketAddr,
+        stream: Option<Box<dyn Stream>>,
+        initial_format: &'static Format,
+        max_queue: usize,
+        now: Now,
+    ) -> Client {
+        Client {
+            id: Uuid::now_v7(),
+            key,
+            addr,
+            connected: now,
+            outbox: Outbox::new(max_queue),
+            messages_in: AtomicU64::new(0),
+            pending_bytes: AtomicU64::new(0),
+            pending: AtomicU32::new(0),
+            awaits_drain: AtomicBool::new(false),
+            waker: AtomicWaker::new(),
+            admission: Mutex::default(),
+            is_over_quota: AtomicBool::new(false),
+            stream,
+            pipe: OnceLock::new(),
+            initial_format,
+            format: OnceLock::new(),
+            stream_format: AtomicCell::new(None),
+            wants_ids: AtomicBool::new(false),
+            direct_disabled: AtomicBool::new(false),
+            direct_allowed: AtomicBool::new(true),
+            state: Mutex::new(State {
+                name,
+                login: None,
+                is_closed: false,
+                subscriptions: Vec::new(),
+                extra: None,
+            }),
+        }
+    }
+
+    pub fn stream(&self) -> Option<&dyn Stream> {
+        self.stream.as_deref()
+    }
+
+    /// Redirects the client's output to a pipe until that pipe is detached.
+    pub fn redirect(&self) -> Arc<Pipe> {
+        self.pipe.get_or_init(Arc::default).clone()
+    }
+
+    /// Returns the destination of the outbox: the pipe if one is attached, or else the stream.
+    pub fn output(&self) -> Option<&dyn Stream> {
+        match self.pipe.get() {
+            Some(pipe) if !pipe.is_detached() => Some(&**pipe),
+            _ => self.stream(),
+        }
+    }
+
+    /// Returns `true` if this is an HTTP connection between requests.
+    pub fn is_idle_http(&self) -> bool {
+        self.pipe.get().is_some_and(|pipe| !pipe.is_detached())
+            && self.stream_format.load().is_none()
+            && !self.is_waiting()
+    }
+
+    /// Returns the current output format.
+    #[inline]
+    pub fn format(&self) -> &'static Format {
+        let format = self.stream_format.load().or(self.format.get().copied()).unwrap_or(self.initial_format);
+        match format.with_ids {
+            Some(with_ids) if self.wants_ids.load(Ordering::Relaxed) => with_ids,
+            _ => format,
+        }
+    }
+
+    /// Sets whether future subscriptions include message IDs.
+    pub fn set_wants_ids(&self, wants_ids: bool) {
+        self.wants_ids.store(wants_ids, Ordering::Relaxed);
+    }
+
+    /// Returns the address reported by a proxy, or else the socket's peer address.
+    pub fn ip(&self) -> IpAddr {
+        let forwarded = self.state.lock().extra.as_ref().and_then(|extra| extra.forwarded_ip);
+        forwarded.unwrap_or_else(|| self.addr.ip())
+    }
+
+    /// Sets the client address reported by a proxy.
+    pub fn set_ip(&self, ip: IpAddr) {
+        self.state.lock().extra.get_or_insert_default().forwarded_ip = Some(ip);
+    }
+
+    /// Returns `true` if direct messages can be delivered to this connection.
+    pub fn accepts_direct(&self) -> bool {
+        self.format().receives_messages
+            && !self.direct_disabled.load(Ordering::Relaxed)
+            && self.direct_allowed.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the principal is authorized to receive direct messages.
+    pub fn set_direct_allowed(&self, is_allowed: bool) {
+        self.direct_allowed.store(is_allowed, Ordering::Relaxed);
+    }
+
+    /// Opts this connection in to or out of direct messages.
+    pub fn set_accepts_direct(&self, accepts_direct: bool) {
+        self.direct_disabled.store(!accepts_direct, Ordering::Relaxed);
+    }
+
+    /// Sets the format once the protocol is detected. Later calls have no effect.
+    pub fn set_format(&self, format: &'static Format) {
+        let _ = self.format.set(format);
+    }
+
+    /// Overrides the format while the connection streams messages instead of replies.
+    pub fn begin_stream(&self, format: &'static Format) {
+        self.stream_format.store(Some(format));
+    }
+
+    /// Reverts [`Client::begin_stream`]. The client must have no subscriptions.
+    pub fn end_stream(&self) {
+        self.stream_format.store(None);
+    }
+
+    /// Appends `output` to `out` in the client's format.
+    pub fn encode(&self, output: &Outgoing<'_>, out: &mut Vec<u8>) {
+        (self.format().encode_output)(output, out);
+    }
+
+    /// Returns the number of commands that are waiting for the database, a peer or a task.
+    #[inline]
+    pub fn pending_commands(&self) -> u32 {
+        self.pending.load(Ordering::Acquire)
+    }
+
+    /// Returns `true` if any request or command is still pending.
+    pub fn is_waiting(&self) -> bool {
+        self.pending_bytes.load(Ordering::Acquire) > 0 || self.pending_commands() > 0
+    }
+
+    /// Returns `true` if all output has been sent. Otherwise, the connection's task is woken once
+    /// it has.
+    pub fn is_drained(&self) -> bool {
+        // Set the flag first, or the outbox could drain between the check and the store and the
+        // wakeup would be lost.
+        self.awaits_drain.store(true, Ordering::SeqCst);
+        self.outbox.queued() == 0 && !self.pipe.get().is_some_and(|pipe| pipe.has_unsent())
+    }
+
+    pub fn name(&self) -> ClientName {
+        self.state.lock().name.clone()
+    }
+
+    /// Sets the name without checking ownership. See
+    /// [`ClientManager::rename`](crate::ClientManager::rename).
+    pub fn set_name(&self, name: ClientName) {
+        self.state.lock().name = name;
+    }
+
+    pub fn login(&self) -> Option<Arc<Login>> {
+        self.state.lock().login.clone()
+    }
+
+    pub fn set_login(&self, login: Arc<Login>) {
+        self.state.lock().login = Some(login);
+    }
+
+    /// Returns the name of the authenticated account, if any.
+    pub fn account(&self) -> Option<Arc<str>> {
+        Some(self.state.lock().login.as_ref()?.principal.account()?.name.as_ref().into())
+    }
+
+    pub fn principal(&self) -> Principal {
+        self.login().map(|login| login.principal.clone()).unwrap_or_default()
+    }
+
+    pub fn owner(&self) -> Owner {
+        Owner::new(self.account(), self.ip())
+    }
+
+    /// Returns the quota that the client's resources are charged to.
+    pub fn quota(&self) -> Option<Quota> {
+        self.admission.lock().quota.clone()
+    }
+
+    pub fn tenant(&self) -> Tenant {
+        self.admission.lock().quota.as_ref().map(|quota| quota.tenant).unwrap_or_default()
+    }
+
+    /// Returns the tenant's rate limiter, if a rate limit applies.
+    pub fn rate_limiter(&self) -> Option<Arc<RateLimiter>> {
+        self.admission.lock().quota.as_ref()?.rate.clone()
+    }
+
+    /// Charges `bytes` of memory to the client's quota. Fails with `too-many` if that exceeds the
+    /// quota.
+    pub fn lease_memory(&self, bytes: usize) -> Result<Lease, ProtocolError> {
+        let quota = &self.admission.lock().quota;
+        quota.as_ref().map_or(Ok(Lease::default()), |quota| quota.acquire(Resource::Memory, bytes))
+    }
+
+    /// Charges a channel or filter to the client's quota. Fails with `too-many` if that exceeds the
+    /// quota.
+    pub fn lease_shared(&self, resource: Resource, item: impl std::hash::Hash) -> Result<Lease, ProtocolError> {
+        let quota = &self.admission.lock().quota;
+        quota.as_ref().map_or(Ok(Lease::default()), |quota| quota.acquire_shared(resource, item))
+    }
+
+    /// Acquires the leases for a subscription of size `bytes`, reusing those of the subscription it
+    /// replaces.
+    pub(crate) fn lease_subscription(&self, new: &Subscription, bytes: usize) -> Result<[Lease; 3], ProtocolError> {
+        let Some(quota) = self.quota().filter(|quota| quota.tenant.is_limited()) else {
+            return Ok(Default::default());
+        };
+        let pattern = new.pattern.as_str();
+        let group = new
+            .group
+            .as_ref()
+            .map(|group| quota.acquire_group(pattern, group))
+            .transpose()?
+            .unwrap_or_default();
+        if let Some(old) = self.replaced_by(new) {
+            let [memory, channel, _] = old.leases;
+            return Ok([memory, channel, group]);
+        }
+
+        let channel = (!new.pattern.has_wildcards()).then(|| quota.acquire_shared(Resource::Channels, pattern));
+        Ok([quota.acquire(Resource::Memory, bytes)?, channel.transpose()?.unwrap_or_default(), group])
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
+    }
+
+    /// Marks the client as closed, after which no subscription or service can be added. Returns
+    /// `None` if it was already closed.
+    pub fn mark_closed(&self) -> Option<ClosedClient> {
+        let mut state = self.state.lock();
+        if std::mem::replace(&mut state.is_closed, true) {
+            return None;
+        }
+        Some(ClosedClient {
+            name: state.name.clone(),
+            subscriptions: std::mem::take(&mut state.subscriptions),
+            close_frame: state.extra.as_mut().and_then(|extra| extra.close_frame.take()),
+            trailer: state.extra.as_mut().and_then(|extra| extra.trailer.take()),
+        })
+    }
+
+    /// Returns `true` if adding `new` would keep the client within `max` subscriptions.
+    pub fn can_subscribe(&self, new: &Subscription, max: usize) -> bool {
+        let state = self.state.lock();
+        state.subscriptions.len() < max || state.find(new).is_some()
+    }
+
+    /// Returns the subscription that `new` would replace.
+    pub fn replaced_by(&self, new: &Subscription) -> Option<Subscription> {
+        let state = self.state.lock();
+        state.find(new).map(|index| state.subscriptions[index].clone())
+    }
+
+    /// Adds or replaces a subscription. Fails with `too-many` if that would exceed `max`
+    /// subscriptions.
+    ///
+    /// `register` receives the old and the new subscription. It runs under the client's lock, so
+    /// that a concurrent close cannot leak the subscription.
+    pub fn subscribe(
+        &self,
+        new: Subscription,
+        max: usize,
+        register: impl FnOnce(Option<&Subscription>, &Subscription),
+    ) -> Result<(), Code> {
+        let mut state = self.state.lock();
+        if state.is_closed {
+            return Ok(());
+        }
+        match state.find(&new) {
+            Some(index) => {
+                register(Some(&state.subscriptions[index]), &new);
+                if state.subscriptions[index].number == new.number {
+                    state.subscriptions[index] = new;
+                } else {
+                    state.subscriptions.remove(index);
+                    state.insert(new);
+                }
+            }
+            None if state.subscriptions.len() >= max => return Err(Code::TooMany),
+            None => {
+                register(None, &new);
+                state.insert(new);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the handler from the subscription to `pattern`. `update` is called first, under the
+    /// same lock.
+    pub(crate) fn remove_handler(&self, pattern: &Pattern, update: impl FnOnce(&Subscription)) {
+        let mut state = self.state.lock();
+        let has_handler = |existing: &&mut Subscription| existing.handler.is_some() && existing.pattern == *pattern;
+        if let Some(subscription) = state.subscriptions.iter_mut().find(has_handler) {
+            update(subscription);
+            subscription.handler = None;
+        }
+    }
+
+    /// Removes and returns the first subscription that matches `predicate`.
+    pub fn unsubscribe(&self, predicate: impl Fn(&Subscription) -> bool) -> Option<Subscription> {
+        let mut state = self.state.lock();
+        let index = state.subscriptions.iter().position(predicate)?;
+        Some(state.subscriptions.remove(index))
+    }
+
+    pub fn subscription_count(&self) -> usize {
+        self.state.lock().subscriptions.len()
+    }
+
+    pub fn subscriptions(&self) -> Vec<Subscription> {
+        self.state.lock().subscriptions.clone()
+    }
+
+    pub fn welcome(&self) -> Option<String> {
+        self.state.lock().extra.as_ref()?.welcome.clone()
+    }
+
+    /// Sets the client's welcome text. An empty string removes it.
+    pub fn set_welcome(&self, text: &str) {
+        let welcome = (!text.is_empty()).then(|| text.to_owned());
+        self.state.lock().extra.get_or_insert_default().welcome = welcome;
+    }
+
+    /// Sets the user agent sent with `hello`.
+    pub fn set_agent(&self, agent: String) {
+        self.state.lock().extra.get_or_insert_default().agent = Some(agent);
+    }
+
+    /// Sets protocol-specific bytes to send instead of the close reason.
+    pub fn set_close_frame(&self, frame: Box<[u8]>) {
+        self.state.lock().extra.get_or_insert_default().close_frame = Some(frame);
+    }
+
+    /// Sets a callback that appends the transport's final bytes, such as a WebSocket close frame.
+    /// It runs regardless of the close reason.
+    pub fn set_trailer(&self, trailer: impl FnOnce(Option<Code>, &mut Vec<u8>) + Send + 'static) {
+        self.state.lock().extra.get_or_insert_default().trailer = Some(Box::new(trailer));
+    }
+
+    /// Records that this client messaged a local client. Returns `true` the first time, when the
+    /// recipient's welcome text is due.
+    pub fn record_recipient(&self, recipient_key: u64) -> bool {
+        let mut state = self.state.lock();
+        let welcomed = &mut state.extra.get_or_insert_default().welcomed_by;
+        welcomed.len() < MAX_WELCOMED && welcomed.insert(recipient_key)
+    }
+
+    /// Records that a remote client messaged this client. Returns `true` the first time, when this
+    /// client's welcome text is due.
+    pub fn record_remote_sender(&self, sender_id: &str) -> bool {
+        let mut state = self.state.lock();
+        let greeted = &mut state.extra.get_or_insert_default().greeted;
+        greeted.len() < MAX_WELCOMED && greeted.insert(sender_id.into())
+    }
+
+    /// Returns the details shown by `whoami`, `whois` and `clients`.
+    pub fn info(&self, server: &str, now: Now) -> ClientInfo {
+        let account = self.account().map(|account| account.to_string());
+        let state = self.state.lock();
+        let extra = state.extra.as_ref();
+        ClientInfo {
+            client_id: self.id.to_string(),
+            name: state.name.to_string(),
+            account,
+            ip: extra.and_then(|extra| extra.forwarded_ip).unwrap_or(self.addr.ip()).to_string(),
+            port: self.addr.port(),
+            connected_at: Timestamp::from_unix_ms(self.connected.unix_ms).to_string(),
+            duration_s: seconds(now.since(self.connected)),
+            connections: None,
+            server: server.to_owned(),
+            encoding: self.format().name.to_owned(),
+            channels: state.subscriptions.iter().map(|s| s.pattern.to_string()).collect(),
+            welcome: extra.and_then(|e| e.welcome.clone()),
+            client: extra.and_then(|e| e.agent.clone()),
+            closed_at: None,
+            reason: None,
+            messages_in: None,
+            messages_out: None,
+        }
+    }
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Client({} {})", self.name(), self.addr)
+    }
+}

@@ -1,0 +1,106 @@
+//! Tracks a client's commands that complete in the background, and the outcome of their commits.
+
+use crate::client::Client;
+use hubbub_shared::protocol::error::ProtocolError;
+use std::any::Any;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+/// The combined outcome of the commits for one message batch: history, jobs and copies for MQTT
+/// sessions.
+///
+/// Used by protocols that acknowledge messages themselves, and by pipelines that must preserve
+/// order. Clones share the outcome.
+#[derive(Clone, Default)]
+pub struct CommitReceipt(Arc<Outcome>);
+
+#[derive(Default)]
+struct Outcome {
+    failure: OnceLock<ProtocolError>,
+    completion: Option<Box<dyn Completion>>,
+}
+
+/// A callback that receives the outcome of a [`CommitReceipt`].
+pub trait Completion: Any + Send + Sync {
+    /// Runs when the last clone of the receipt is dropped, which may happen on any thread and with
+    /// locks held.
+    fn complete(self: Box<Self>, failure: Option<&ProtocolError>);
+}
+
+impl Drop for Outcome {
+    fn drop(&mut self) {
+        if let Some(completion) = self.completion.take() {
+            completion.complete(self.failure.get());
+        }
+    }
+}
+
+impl CommitReceipt {
+    /// Creates a receipt that passes its outcome to `completion`.
+    pub fn with_completion(completion: impl Completion) -> CommitReceipt {
+        CommitReceipt(Arc::new(Outcome { failure: OnceLock::new(), completion: Some(Box::new(completion)) }))
+    }
+
+    /// Returns the receipt's completion, if it is a `T`.
+    pub fn completion<T: Completion>(&self) -> Option<&T> {
+        let completion: &dyn Any = self.0.completion.as_deref()?;
+        completion.downcast_ref()
+    }
+
+    /// Returns the first failure. It is final once the publisher has no [`PendingCommand`].
+    pub fn failure(&self) -> Option<&ProtocolError> {
+        self.0.failure.get()
+    }
+
+    /// Records a failed commit. Only the first failure is retained.
+    pub fn fail(&self, error: &ProtocolError) {
+        self.0.failure.get_or_init(|| error.clone());
+    }
+}
+
+/// A guard counted in [`Client::pending_commands`]. Dropping it wakes the client's connection task.
+pub struct PendingCommand {
+    client: Arc<Client>,
+    receipt: Option<CommitReceipt>,
+}
+
+impl PendingCommand {
+    pub fn new(client: &Arc<Client>) -> PendingCommand {
+        PendingCommand::with_receipt(client, None)
+    }
+
+    /// Like [`PendingCommand::new`], for a commit that reports its failure to `receipt`.
+    pub fn with_receipt(client: &Arc<Client>, receipt: Option<&CommitReceipt>) -> PendingCommand {
+        client.pending.fetch_add(1, Ordering::AcqRel);
+        PendingCommand { client: client.clone(), receipt: receipt.cloned() }
+    }
+
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
+    }
+
+    /// Returns the receipt, if the client's protocol requested one.
+    pub fn receipt(&self) -> Option<&CommitReceipt> {
+        self.receipt.as_ref()
+    }
+
+    /// Records a failure in the receipt, if there is one.
+    pub fn fail(&self, error: &ProtocolError) {
+        if let Some(receipt) = &self.receipt {
+            receipt.fail(error);
+        }
+    }
+}
+
+impl Clone for PendingCommand {
+    fn clone(&self) -> PendingCommand {
+        PendingCommand::with_receipt(&self.client, self.receipt.as_ref())
+    }
+}
+
+impl Drop for PendingCommand {
+    fn drop(&mut self) {
+        self.client.pending.fetch_sub(1, Ordering::AcqRel);
+        self.client.waker.wake();
+    }
+}

@@ -1,0 +1,204 @@
+//! Locates one channel's cached messages, in the shared log and in the channel's spill buffer.
+
+use super::log::{Log, LogOffset};
+use super::record_buffer::RecordBuffer;
+use super::record::{RecordParts, RawRecord};
+use super::{HistoryLimits, Since};
+use crate::message::{Item, Publisher};
+use std::sync::Arc;
+
+/// A channel's view of the history cache. Protected by the channel's lock.
+#[derive(Default)]
+pub struct HistoryIndex {
+    /// The offset of the channel's newest record in the log.
+    newest: LogOffset,
+    /// Rolling checkpoints, oldest first. A checkpoint is added after half the message limit or the
+    /// full byte limit, so every record within the limits comes after the first checkpoint.
+    checkpoints: [LogOffset; 3],
+    checkpoint_seq: u64,
+    bytes_since_checkpoint: usize,
+    /// Records copied out of the log, because it is dropping them or they are waiting to be saved.
+    spilled: Option<Arc<RecordBuffer>>,
+    /// Messages up to this sequence number are spilled or saved.
+    spilled_seq: u64,
+    /// Messages up to this sequence number are saved, or were dropped before they could be.
+    saved_seq: u64,
+    /// Whether the channel is registered with the log, because it has unspilled records.
+    pub is_registered: bool,
+}
+
+/// The reason why a read stopped.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum StopReason {
+    /// All requested messages were found.
+    Complete,
+    /// The channel's limits were reached. Holds the HLC value of the next older message, if it is
+    /// still available.
+    Limit(Option<u64>),
+    /// There are no more records.
+    Exhausted,
+}
+
+impl HistoryIndex {
+    /// Creates an empty index. Messages up to `last_seq` may be in the database.
+    pub fn starting_after(last_seq: u64) -> HistoryIndex {
+        HistoryIndex { spilled_seq: last_seq, saved_seq: last_seq, checkpoint_seq: last_seq, ..HistoryIndex::default() }
+    }
+
+    /// Appends messages to the log and returns the offset of the first.
+    pub fn append(
+        &mut self,
+        log: &mut Log,
+        publisher: &Publisher<'_>,
+        items: &[Item<'_>],
+        (first_seq, first_hlc, at_ms): (u64, u64, i64),
+        limits: HistoryLimits,
+    ) -> LogOffset {
+        let mut first = LogOffset::default();
+        for (n, item) in (0..).zip(items).skip(items.len().saturating_sub(limits.messages)) {
+            let (seq, hlc) = (first_seq + n, first_hlc + n);
+            let mut shared = publisher.receive_buffer.and_then(|received| received.share(item.payload.as_bytes()));
+            let mut parts = RecordParts::new(hlc, at_ms, publisher.name, item, shared.is_some());
+            let bytes = parts.content_len() + shared.as_ref().map_or(0, |shared| shared.bytes.len());
+            if bytes > limits.bytes {
+                (parts, shared) = (RecordParts::placeholder(hlc, at_ms), None);
+            } else {
+                self.bytes_since_checkpoint += bytes;
+            }
+            self.newest = log.append(self.newest, &parts, shared);
+            if first == LogOffset::default() {
+                first = self.newest;
+            }
+            if seq > self.checkpoint_seq + limits.messages as u64 / 2 || self.bytes_since_checkpoint > limits.bytes {
+                self.checkpoints = [self.checkpoints[1], self.checkpoints[2], self.newest];
+                (self.checkpoint_seq, self.bytes_since_checkpoint) = (seq, 0);
+            }
+        }
+        first
+    }
+
+    /// Returns an offset before which the channel needs no records.
+    pub fn needed_from(&self) -> LogOffset {
+        self.checkpoints[0]
+    }
+
+    /// Returns the number of messages that exist only in the log.
+    pub fn unspilled_count(&self, last_seq: u64) -> u64 {
+        last_seq - self.spilled_seq
+    }
+
+    /// Copies the messages that exist only in the log to the spill buffer. Returns the number of
+    /// bytes copied.
+    pub fn spill(&mut self, log: &Log, last_seq: u64, limits: HistoryLimits) -> usize {
+        let count = self.unspilled_count(last_seq);
+        let max_records = (count as usize).min(limits.messages);
+        let (records, _) = take_newest(log.records(self.newest), Since::Start, max_records, limits, last_seq);
+        let is_contiguous = records.len() as u64 == count;
+        self.spilled_seq = last_seq;
+        match self.spilled.as_mut().filter(|buffer| is_contiguous && buffer.last_seq() == last_seq - count) {
+            Some(buffer) => {
+                let buffer = Arc::make_mut(buffer);
+                buffer.append(&records, last_seq);
+                buffer.trim(limits.messages, limits.bytes);
+            }
+            None => self.spilled = Some(Arc::new(RecordBuffer::new(&records, last_seq))),
+        }
+        records.iter().map(|record| record.bytes.len()).sum()
+    }
+
+    /// Returns the newest `limit` messages that match `since`.
+    pub fn read(&self, log: &Log, since: Since, limit: usize, last_seq: u64, limits: HistoryLimits) -> RecordBuffer {
+        let (mut records, mut reason) = take_newest(log.records(self.newest), since, limit, limits, last_seq);
+        let next = last_seq - records.len() as u64;
+        let has_next = |spilled: &&RecordBuffer| (spilled.first_seq()..=spilled.last_seq()).contains(&next);
+        if let Some(spilled) = self.spilled.as_deref().filter(|spilled| reason == StopReason::Exhausted && has_next(spilled)) {
+            let mut older: Vec<RawRecord<'_>> =
+                spilled.raw_records().take((next + 1 - spilled.first_seq()) as usize).collect();
+            older.reverse();
+            let content_len: usize = records.iter().map(|record| record.content_len()).sum();
+            let remaining = HistoryLimits { messages: limits.messages - records.len(), bytes: limits.bytes - content_len };
+            let (older, older_reason) = take_newest(older.into_iter(), since, limit - records.len(), remaining, next);
+            records.extend(older);
+            reason = older_reason;
+        }
+
+        let mut buffer = RecordBuffer::new(&records, last_seq);
+        buffer.evicted_hlc = match reason {
+            StopReason::Complete => None,
+            StopReason::Limit(hlc) => hlc,
+            StopReason::Exhausted => self.lost_before(&buffer),
+        };
+        buffer
+    }
+
+    /// Returns the messages that are waiting to be saved.
+    pub fn unsaved(&self) -> Option<Arc<RecordBuffer>> {
+        self.spilled.clone()
+    }
+
+    /// Returns the HLC value up to which messages were dropped since the last save, if any were.
+    pub fn dropped_until(&self) -> Option<u64> {
+        self.lost_before(self.spilled.as_ref()?)
+    }
+
+    /// Returns the HLC value just before `buffer` if there is a gap between it and the saved
+    /// messages.
+    fn lost_before(&self, buffer: &RecordBuffer) -> Option<u64> {
+        let first = buffer.raw_records().next()?;
+        (buffer.first_seq() > self.saved_seq + 1).then_some(first.hlc() - 1)
+    }
+
+    /// Records that messages up to `seq` are in the database, and drops them from the spill buffer.
+    pub fn mark_saved(&mut self, seq: u64) {
+        self.saved_seq = self.saved_seq.max(seq);
+        match &mut self.spilled {
+            Some(buffer) if buffer.last_seq() > seq => Arc::make_mut(buffer).drop_until(seq),
+            _ => self.spilled = None,
+        }
+    }
+
+    pub fn clear(&mut self, last_seq: u64) {
+        // The channel may still be registered with the log.
+        *self = HistoryIndex { is_registered: self.is_registered, ..HistoryIndex::starting_after(last_seq) };
+    }
+
+    pub fn drop_spilled(&mut self) {
+        self.spilled = None;
+    }
+
+    /// Returns the size of the spill buffer, in bytes.
+    pub fn memory(&self) -> usize {
+        self.spilled.as_deref().map_or(0, RecordBuffer::memory)
+    }
+}
+
+/// Collects records, which must be ordered newest first, until `since`, `limit` or the channel's
+/// limits are reached.
+fn take_newest<'a>(
+    records: impl Iterator<Item = RawRecord<'a>>,
+    since: Since,
+    limit: usize,
+    limits: HistoryLimits,
+    last_seq: u64,
+) -> (Vec<RawRecord<'a>>, StopReason) {
+    let (mut selected, mut content_len, mut seq) = (Vec::new(), 0, last_seq);
+    if limit == 0 {
+        return (selected, StopReason::Complete);
+    }
+    for record in records {
+        content_len += record.content_len();
+        if !since.includes(seq, record.hlc(), record.at_ms()) {
+            return (selected, StopReason::Complete);
+        }
+        if content_len > limits.bytes || selected.len() == limits.messages {
+            return (selected, StopReason::Limit(Some(record.hlc())));
+        }
+        selected.push(record);
+        seq -= 1;
+        if selected.len() == limit {
+            return (selected, StopReason::Complete);
+        }
+    }
+    let reason = if selected.len() == limits.messages { StopReason::Limit(None) } else { StopReason::Exhausted };
+    (selected, reason)
+}

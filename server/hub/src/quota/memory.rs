@@ -1,0 +1,76 @@
+//! Process-wide memory accounting, based on a counting allocator.
+//!
+//! Each consumer may hold only a fraction of the memory that is still free. Heavy consumers
+//! therefore reach their limit first, light ones can always be served, and no limit depends on the
+//! number of clients.
+
+use cap::Cap;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use std::alloc::System;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+#[global_allocator]
+static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
+
+/// The allocation limit in bytes. Unlimited until [`set_limit`] is called.
+static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+/// Measured footprint of an idle process: code and thread stacks.
+const BASELINE_BYTES: usize = 16 << 20;
+/// Eighths of the remaining memory that may be allocated. Fragmentation was measured to add up to
+/// two thirds.
+const USABLE_EIGHTHS: usize = 5;
+/// One consumer may hold this fraction (1/n) of the free memory.
+const FAIR_SHARE_DIVISOR: usize = 8;
+/// Caches shrink when less than this fraction (1/n) of the limit is free, which leaves enough for a
+/// maximum-size frame.
+const LOW_MEMORY_DIVISOR: usize = 4;
+/// Consumers that hold at most this many bytes may use the reserve. Roughly the baseline of one
+/// connection.
+const SMALL_USAGE_BYTES: usize = 4 << 10;
+/// This fraction (1/n) of the limit is reserved for consumers within [`SMALL_USAGE_BYTES`].
+const RESERVE_DIVISOR: usize = 16;
+/// This fraction (1/n) of the limit is reserved for connections that hold no memory.
+const EMERGENCY_RESERVE_DIVISOR: usize = 32;
+/// New clients are rejected when fewer bytes than this are free.
+const MIN_FREE_BYTES: usize = 256 << 10;
+
+/// Sets the memory limit of the whole process.
+pub fn set_limit(bytes: usize) {
+    LIMIT.store(bytes.saturating_sub(BASELINE_BYTES) / 8 * USABLE_EIGHTHS, Ordering::Relaxed);
+}
+
+/// Returns the number of bytes currently allocated.
+pub fn used() -> usize {
+    ALLOCATOR.allocated()
+}
+
+fn free() -> usize {
+    LIMIT.load(Ordering::Relaxed).saturating_sub(used())
+}
+
+/// Returns `true` if idle channels and history should be evicted to free memory.
+pub fn is_low() -> bool {
+    free() < LIMIT.load(Ordering::Relaxed) / LOW_MEMORY_DIVISOR
+}
+
+/// Returns the number of bytes that one consumer may currently hold.
+pub fn fair_share() -> usize {
+    free().saturating_sub(LIMIT.load(Ordering::Relaxed) / RESERVE_DIVISOR) / FAIR_SHARE_DIVISOR
+}
+
+/// Returns `true` if one consumer may hold a total of `bytes`.
+#[inline]
+pub fn may_hold(bytes: usize) -> bool {
+    bytes <= SMALL_USAGE_BYTES && free() > LIMIT.load(Ordering::Relaxed) / EMERGENCY_RESERVE_DIVISOR || bytes <= fair_share()
+}
+
+/// Returns `true` if too little memory is free to accept another client.
+pub fn is_exhausted() -> bool {
+    free() < MIN_FREE_BYTES
+}
+
+/// Returns the error for a request that is rejected for lack of memory.
+pub fn exhausted_error() -> ProtocolError {
+    ProtocolError::new(Code::TooMany, "this server is short of memory; reduce your usage or try again later")
+}

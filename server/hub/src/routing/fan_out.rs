@@ -1,0 +1,483 @@
+//! Delivers a message batch to this server's subscribers.
+//!
+//! The batch is encoded once per encoding group and queued once per subscriber. See
+//! [`crate::routing::remote`] for delivery to peers.
+
+use crate::turn::TurnContext;
+use crate::outbox::block::{Block, EncodedBlock, MIN_SHARED_LEN};
+use crate::client::{Client, Handler, HandlerAction};
+use crate::outbox::format::{Format, TEXT};
+use crate::routing::matcher::PatternNode;
+use crate::message::{Item, Publisher, DeliveryScope, MessageBatch, Audience};
+use crate::routing::subscribers::{select_member, Group, EncodingGroup, Member, Subscribers};
+use bytes::Bytes;
+use hubbub_shared::encoding::{MessageRef, Payload};
+use indexmap::IndexMap;
+use smallvec::SmallVec;
+use std::cell::Cell;
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+type ClientKeys = HashSet<u64, foldhash::fast::RandomState>;
+
+/// Cost of skipping a receiver, in work units.
+const SKIP_COST: usize = 64;
+/// Number of skipped group members that cost as much as one delivery.
+const SKIPS_PER_DELIVERY: usize = 8;
+/// Number of encodings per batch that do not reduce the length of later batches. Covers the
+/// commonly used formats.
+const FREE_ENCODINGS: usize = 8;
+/// Message size from which filtered streams share one encoding. Encoding it takes about 20 µs.
+const LARGE_MESSAGE_BYTES: usize = 4 << 10;
+/// Message size from which handlers share a template instead of each making a copy.
+const TEMPLATE_MESSAGE_BYTES: usize = 32 << 10;
+
+/// The fields that all messages of a batch have in common, and the subscription number to encode.
+#[derive(Clone, Copy)]
+struct BatchHeader<'a>(MessageRef<'a>, u64);
+
+impl<'a> BatchHeader<'a> {
+    fn for_subscription(self, via: Option<&'a str>, number: u64) -> BatchHeader<'a> {
+        BatchHeader(MessageRef { via, ..self.0 }, number)
+    }
+
+    /// Returns the message at index `n`.
+    #[inline]
+    fn message(&self, n: usize, item: &'a Item<'_>, format: &Format) -> MessageRef<'a> {
+        item.in_batch(&MessageRef { id: self.0.id.filter(|_| format.has_ids), ..self.0 }, n)
+    }
+
+    /// Encodes `items[range]` into `out`.
+    fn encode(&self, items: &'a [Item<'_>], range: Range<usize>, format: &Format, out: &mut Vec<u8>) {
+        match format.encode_batch {
+            Some(encode_batch) if range.len() > 1 => {
+                encode_batch(&self.message(range.start, &items[range.start], format), &items[range], out);
+            }
+            _ => range.for_each(|n| (format.encode_message)(&self.message(n, &items[n], format), self.1, out)),
+        }
+    }
+}
+
+/// Returns `true` if the payload and headers of any message add up to at least `bytes`.
+fn has_message_at_least(items: &[Item<'_>], bytes: usize) -> bool {
+    items.iter().any(|item| item.payload.len() + item.headers.map_or(0, str::len) >= bytes)
+}
+
+/// The state of one batch's fan-out.
+pub struct FanOut<'a, 'b> {
+    header: BatchHeader<'a>,
+    items: &'a [Item<'a>],
+    publisher: &'a Publisher<'a>,
+    turn: &'b mut TurnContext,
+    /// Restricts delivery to some subscribers, as for a batch from a peer.
+    audience: Option<Audience<'a>>,
+    /// Whether ungrouped subscribers are skipped.
+    groups_only: bool,
+    /// The most recent encoding, which several encoding groups or group members may be able to
+    /// reuse.
+    cached: Option<(EncodingKey<'a>, EncodedBlock)>,
+    /// Number of clients that each message was queued to.
+    pub receivers: u64,
+    /// An estimate of the work per message, expressed as a number of groups. Includes handlers,
+    /// skipped members and extra encodings.
+    pub per_message_load: usize,
+    /// Number of times that the first message was encoded.
+    encodings: usize,
+    /// Whether any message reaches [`TEMPLATE_MESSAGE_BYTES`]. Computed lazily.
+    needs_templates: Option<bool>,
+    /// Templates for [`Handler::accept_templates`], by format, subscription number and message
+    /// index.
+    templates: HashMap<(*const Format, u64, usize), Bytes, foldhash::fast::FixedState>,
+}
+
+/// The inputs that determine the encoded bytes of a range of messages.
+#[derive(PartialEq)]
+struct EncodingKey<'a> {
+    format: &'static Format,
+    number: u64,
+    /// The wildcard pattern that matched, if any.
+    via: Option<&'a str>,
+    range: Range<usize>,
+}
+
+/// The names of the groups that a local member has served, or `None` if there are no groups.
+pub type ServedGroups = Option<HashSet<Arc<str>, foldhash::fast::RandomState>>;
+
+impl<'a, 'b> FanOut<'a, 'b> {
+    /// Prepares the fan-out of a batch. `audience` restricts it to some subscribers, as for a batch
+    /// from a peer.
+    pub fn new(
+        batch: &'a MessageBatch<'a>,
+        publisher: &'a Publisher<'a>,
+        audience: Option<Audience<'a>>,
+        turn: &'b mut TurnContext,
+    ) -> Self {
+        let header = BatchHeader(
+            MessageRef {
+                channel: batch.channel,
+                from: batch.from,
+                seq: batch.first_seq,
+                id: Some(batch.first_id),
+                origin: batch.origin,
+                at: batch.at.as_str(),
+                payload: Payload::Json("null"),
+                via: None,
+                headers: None,
+                reply: None,
+            },
+            0,
+        );
+        FanOut {
+            header,
+            items: batch.items,
+            publisher,
+            turn,
+            audience,
+            groups_only: false,
+            cached: None,
+            receivers: 0,
+            per_message_load: 0,
+            encodings: 0,
+            needs_templates: None,
+            templates: HashMap::default(),
+        }
+    }
+
+    /// Skips ungrouped subscribers, which receive the batch separately.
+    pub fn restrict_to_groups(&mut self) {
+        self.groups_only = true;
+    }
+
+    /// Delivers the batch to the channel's own subscribers (`exact`) and to those of the matching
+    /// patterns (`nodes`).
+    #[inline]
+    pub fn deliver_local(&mut self, exact: Option<&Subscribers>, nodes: &'a [Arc<PatternNode>]) -> ServedGroups {
+        let served = if !nodes.is_empty() {
+            self.deliver_overlapping(exact, nodes)
+        } else if let Some(exact) = exact {
+            self.deliver_ungrouped(exact, None, |_| true);
+            self.deliver_to_groups(&[exact], |client| exact.contains(client))
+        } else {
+            None
+        };
+
+        if let Some((_, encoded)) = self.cached.take() {
+            self.turn.recycle(encoded);
+        }
+        self.per_message_load += self.encodings.saturating_sub(FREE_ENCODINGS);
+        served
+    }
+
+    fn is_suppressed_echo(&self, client: &Client) -> bool {
+        !self.publisher.echo && self.publisher.client.is_some_and(|p| p.key == client.key)
+    }
+
+    fn is_cached(&self, key: &EncodingKey<'a>) -> bool {
+        self.cached.as_ref().is_some_and(|(cached_key, _)| cached_key == key)
+    }
+
+    /// Encodes a range of messages into the cache, unless it is already there. Large payloads are
+    /// included by reference if the format allows it.
+    fn encode(&mut self, key: EncodingKey<'a>) {
+        if self.is_cached(&key) {
+            return;
+        }
+        if let Some((_, encoded)) = self.cached.take() {
+            self.turn.recycle(encoded);
+        }
+
+        self.encodings += usize::from(key.range.start == 0);
+        let header = self.header.for_subscription(key.via, key.number);
+        let mut block = self.turn.new_block();
+        let mut remaining = key.range.clone();
+        if self.publisher.receive_buffer.is_none() {
+            header.encode(self.items, std::mem::take(&mut remaining), key.format, block.buffer_mut());
+        }
+        for n in remaining {
+            let message = header.message(n, &self.items[n], key.format);
+            // Check the length first, because checking whether the payload needs escaping is more
+            // expensive.
+            let buffer = self.publisher.receive_buffer.filter(|r| r.should_share(message.payload.len()));
+            let shared = buffer.zip(key.format.zero_copy).and_then(|(buffer, zero_copy)| {
+                let payload = (zero_copy.payload)(&message)?;
+                Some((zero_copy, payload, buffer.share(payload)?))
+            });
+            match shared {
+                Some((zero_copy, payload, shared)) => {
+                    let offset = (zero_copy.encode_envelope)(&message, header.1, payload.len(), block.buffer_mut());
+                    block.insert(offset, shared.bytes);
+                }
+                None => (key.format.encode_message)(&message, header.1, block.buffer_mut()),
+            }
+        }
+        self.turn.consume_budget(block.buffer_mut().len());
+
+        self.cached = Some((key, EncodedBlock::new(block)));
+    }
+
+    /// Queues the cached encoding to a client.
+    #[inline]
+    fn deliver_cached(&mut self, client: &Arc<Client>, messages: u64) -> bool {
+        let Some((_, encoded)) = &self.cached else { return false };
+        self.turn.deliver(client, encoded, messages)
+    }
+
+    /// Encodes the batch directly into the outbox of an encoding group's only subscriber.
+    fn deliver_unshared(&mut self, client: &Arc<Client>, format: &Format, header: BatchHeader<'_>) {
+        let items = self.items;
+        let queued = self
+            .turn
+            .write(client, items.len() as u64, |out| header.encode(items, 0..items.len(), format, out));
+        self.receivers += u64::from(queued);
+        self.encodings += usize::from(format.filter.is_some());
+    }
+
+    /// Delivers the batch to filtered streams, encoding each message once per format instead of
+    /// once per filter.
+    #[cold]
+    fn deliver_filtered(
+        &mut self,
+        mut streams: Vec<(&'static Format, u64, &Arc<Client>)>,
+        via: Option<&'a str>,
+    ) {
+        streams.sort_by_key(|(format, ..)| std::ptr::from_ref(*format));
+        let (header, items) = (self.header, self.items);
+        for (n, item) in items.iter().enumerate() {
+            for &(format, number, client) in &streams {
+                if format.filter.is_some_and(|passes| passes(number, &header.message(n, item, format))) {
+                    self.encode(EncodingKey { format, number: 0, via, range: n..n + 1 });
+                    self.deliver_cached(client, 1);
+                }
+            }
+        }
+        self.receivers += streams.len() as u64;
+        self.per_message_load += streams.len();
+    }
+
+    /// Delivers very large messages as a per-handler header followed by a shared body.
+    ///
+    /// Returns whether any message was queued, or `None` if templates do not apply.
+    fn deliver_templates(
+        &mut self,
+        client: &Arc<Client>,
+        handler: &dyn Handler,
+        range: Range<usize>,
+        is_unshared: bool,
+    ) -> Option<bool> {
+        let items = self.items;
+        if is_unshared || !*self.needs_templates.get_or_insert_with(|| has_message_at_least(items, TEMPLATE_MESSAGE_BYTES)) {
+            return None;
+        }
+        let (count, number) = handler.accept_templates(range.len())?;
+        if count == 0 || !client.outbox.is_open() {
+            return Some(false);
+        }
+
+        let (format, mut block) = (client.format(), Block::default());
+        for n in range.take(count) {
+            let template = self.templates.entry((format, number, n)).or_insert_with(|| {
+                let mut encoded = Vec::new();
+                (format.encode_message)(&self.header.message(n, &items[n], format), number, &mut encoded);
+                self.turn.consume_budget(encoded.len());
+                encoded.into_boxed_slice().into()
+            });
+            let rest = template.slice(handler.rewrite_head(template, block.buffer_mut())..);
+            if rest.len() < MIN_SHARED_LEN {
+                block.buffer_mut().extend_from_slice(&rest);
+            } else {
+                let offset = block.buffer_mut().len();
+                block.insert(offset, rest);
+            }
+        }
+        self.turn.consume_budget(block.buffer_mut().len());
+        Some(self.turn.deliver(client, &EncodedBlock::new(block), count as u64))
+    }
+
+    /// Delivers a range of messages to one member, through its handler if it has one. Returns
+    /// `true` if any were queued.
+    ///
+    /// `is_unshared` hints that no other member is likely to need the same bytes.
+    fn deliver_to_member(&mut self, member: &Member, mut range: Range<usize>, is_unshared: bool) -> bool {
+        let (client, format, mut number) = (&member.client, member.client.format(), member.number);
+        let (header, items) = (self.header, self.items);
+        let message = |n| header.message(n, &items[n], format);
+        if let Some(handler) = &member.handler {
+            let publisher = self.publisher.client.map(|publisher| publisher.key);
+            self.turn.consume_budget(SKIP_COST);
+            if handler.filter().is_some_and(|filter| !filter.passes(header.0.channel, self.turn)) {
+                return false;
+            }
+            if let Some(is_queued) = self.deliver_templates(client, &**handler, range.clone(), is_unshared) {
+                return is_queued;
+            }
+            let with_id = |n| MessageRef { id: header.0.id.map(|first| first.after(n)), ..message(n) };
+            match handler.on_messages(&mut range.clone().map(with_id), publisher, self.turn) {
+                HandlerAction::QueueFirst(0, _) => return false,
+                HandlerAction::QueueFirst(count, handler_number) => (range.end, number) = (range.end.min(range.start + count), handler_number),
+                HandlerAction::Handled => {
+                    self.per_message_load += usize::from(range.start == 0);
+                    return true;
+                }
+            }
+        }
+
+        let count = range.len() as u64;
+        if is_unshared && self.cached.is_none() && self.publisher.receive_buffer.is_none() {
+            return self
+                .turn
+                .write(client, count, |out| header.for_subscription(None, number).encode(items, range, format, out));
+        }
+
+        let key = EncodingKey { format, number, via: None, range };
+        // Avoid encoding for a closed outbox. A client with many subscriptions overflows after a
+        // few copies of a large message.
+        if !self.is_cached(&key) && !client.outbox.is_open() {
+            return false;
+        }
+        self.encode(key);
+        self.deliver_cached(client, count)
+    }
+
+    /// Delivers the batch to the ungrouped subscribers for which `needs_copy` returns `true`,
+    /// encoding it once per encoding group.
+    fn deliver_ungrouped(
+        &mut self,
+        subscribers: &Subscribers,
+        via: Option<&'a str>,
+        mut needs_copy: impl FnMut(&Client) -> bool,
+    ) {
+        if self.audience.is_some_and(|audience| !audience.ungrouped) {
+            return;
+        }
+        if self.groups_only {
+            for client in subscribers.encoding_groups().iter().flat_map(|group| group.clients.values()) {
+            needs_copy(client);
+            }
+            return;
+        }
+
+        let members = subscribers.with_handler();
+        let is_unshared = members.len() == 1;
+        for member in members {
+            let queued =
+                !self.is_suppressed_echo(&member.client) && self.deliver_to_member(member, 0..self.items.len(), is_unshared);
+            self.receivers += u64::from(queued);
+        }
+
+        let (items, mut filtered) = (self.items, Vec::new());
+        for &EncodingGroup { format, number, ref clients } in subscribers.encoding_groups() {
+            if number != 0 && format.filter.is_some() && has_message_at_least(items, LARGE_MESSAGE_BYTES) {
+                let clients = clients.values().filter(|client| !self.is_suppressed_echo(client) && needs_copy(client));
+                filtered.extend(clients.map(|client| (format, number, client)));
+                continue;
+            }
+            // The text format omits `via`, so all text clients can share one encoding.
+            let via = via.filter(|_| *format != TEXT);
+            // Encode lazily. When patterns overlap, most encoding groups have no client left to
+            // serve.
+            let mut is_encoded = false;
+            for client in clients.values() {
+                if self.is_suppressed_echo(client) || !needs_copy(client) {
+                    self.turn.consume_budget(SKIP_COST);
+                } else if clients.len() == 1 && self.publisher.receive_buffer.is_none() {
+                    self.deliver_unshared(client, format, self.header.for_subscription(via, number));
+                } else {
+                    if !std::mem::replace(&mut is_encoded, true) {
+                        self.encode(EncodingKey { format, number, via, range: 0..self.items.len() });
+                    }
+                    let queued = self.deliver_cached(client, self.items.len() as u64);
+                    self.receivers += u64::from(queued);
+                }
+            }
+        }
+        if !filtered.is_empty() {
+            self.deliver_filtered(filtered, via);
+        }
+    }
+
+    /// Delivers the batch when wildcard patterns match. Each client receives one copy, however many
+    /// of its subscriptions match.
+    ///
+    /// The channel's own subscribers are served first, so their copy has no `via`.
+    fn deliver_overlapping(&mut self, exact: Option<&Subscribers>, nodes: &'a [Arc<PatternNode>]) -> ServedGroups {
+        if let Some(exact) = exact {
+            self.deliver_ungrouped(exact, None, |_| true);
+        }
+
+        let guards: Vec<_> = nodes.iter().map(|node| node.subscribers.read()).collect();
+        self.turn.consume_budget(SKIP_COST * guards.len());
+        let sources: SmallVec<[&Subscribers; 4]> =
+            exact.into_iter().chain(guards.iter().map(|g| &**g)).collect();
+        let has_groups = sources.iter().any(|subscribers| !subscribers.groups().is_empty());
+        let is_exact = |client: &Client| exact.is_some_and(|exact| exact.contains(client));
+
+        let mut seen = ClientKeys::default();
+        for (node, subscribers) in nodes.iter().zip(&guards) {
+            let skip_dedup = nodes.len() == 1 && !has_groups;
+            let needs_copy = |client: &Client| !is_exact(client) && (skip_dedup || seen.insert(client.key));
+            self.deliver_ungrouped(subscribers, Some(node.pattern.as_str()), needs_copy);
+        }
+        self.deliver_to_groups(&sources, |client| is_exact(client) || seen.contains(&client.key))
+    }
+
+    /// Delivers each message to one member of each group, skipping clients that already receive it.
+    ///
+    /// Groups with the same name count as one, even if their members subscribed to different
+    /// patterns.
+    fn deliver_to_groups(&mut self, sources: &[&Subscribers], already_receives: impl Fn(&Client) -> bool) -> ServedGroups {
+        if sources.iter().all(|subscribers| subscribers.groups().is_empty()) {
+            return None;
+        }
+
+        let mut served = HashSet::default();
+        let selected_groups = self.audience.map(|audience| audience.groups);
+        let mut by_name: IndexMap<&str, SmallVec<[&Group; 1]>, foldhash::fast::RandomState> =
+            IndexMap::default();
+        for group in sources.iter().flat_map(|subscribers| subscribers.groups()) {
+            if group.consumer_group.is_some() {
+                // Jobs are enqueued by the server that accepted the message.
+                if selected_groups.is_none() && self.publisher.scope != DeliveryScope::Transient {
+                    self.receivers += 1;
+                    self.per_message_load += 1;
+                    self.turn.matched_groups += 1;
+                }
+            } else if selected_groups.is_none_or(|names| names.contains(&&*group.name)) {
+                by_name.entry(&group.name).or_default().push(group);
+            }
+        }
+
+        let skipped = Cell::new(0);
+        let mut unserved = vec![false; by_name.len()];
+        for n in 0..self.items.len() {
+            for (groups, is_unserved) in by_name.values().zip(&mut unserved) {
+                if *is_unserved {
+                    continue;
+                }
+                let skip = |Member { client, handler, .. }: &Member| {
+                    let is_saturated =
+                        || handler.as_ref().map_or_else(|| already_receives(client), |handler| !handler.has_capacity());
+                    let acl = handler.as_ref().and_then(|handler| handler.filter());
+                    let skip = self.is_suppressed_echo(client)
+                        || !client.outbox.is_open()
+                        || is_saturated()
+                        || acl.is_some_and(|acl| !acl.passes(self.header.0.channel, self.turn));
+                    skipped.set(skipped.get() + usize::from(skip));
+                    skip
+                };
+                let Some(member) = select_member(groups, skip) else {
+                    *is_unserved = true;
+                    continue;
+                };
+                if self.deliver_to_member(member, n..n + 1, by_name.len() == 1) && !served.contains(&groups[0].name) {
+                    served.insert(groups[0].name.clone());
+                }
+            }
+        }
+
+        self.turn.consume_budget(SKIP_COST * skipped.get());
+        self.per_message_load += by_name.len() + skipped.get() / SKIPS_PER_DELIVERY / self.items.len().max(1);
+        self.receivers += served.len() as u64;
+        Some(served)
+    }
+}

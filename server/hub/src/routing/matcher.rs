@@ -1,0 +1,353 @@
+//! Finds the wildcard patterns that match a channel.
+//!
+//! Patterns are stored in a trie keyed by token, so lookups do not scan unrelated patterns. Small
+//! subtrees are stored as flat lists, so long patterns need little more memory than short ones.
+
+use crate::client::{Client, Subscription};
+use crate::groups::group::ConsumerGroup;
+use crate::routing::remote::{self, Remote, RemoteInterests, Interest};
+use crate::routing::subscribers::Subscribers;
+use hubbub_shared::names::Pattern;
+use parking_lot::RwLock;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+
+/// A wildcard pattern and its subscribers.
+pub struct PatternNode {
+    pub pattern: Pattern,
+    /// The local subscribers.
+    pub subscribers: RwLock<Subscribers>,
+    /// The peers' interest in the pattern.
+    pub remote: RwLock<RemoteInterests>,
+}
+
+impl AsRef<Pattern> for PatternNode {
+    fn as_ref(&self) -> &Pattern {
+        &self.pattern
+    }
+}
+
+impl PatternNode {
+    fn is_unused(&self) -> bool {
+        self.subscribers.read().is_empty() && self.remote.read().is_empty()
+    }
+}
+
+/// Maximum length of a flat list before it is split into branches. Lookups scan each list linearly.
+const MAX_LIST_LEN: usize = 8;
+
+type Tree = PatternTree<PatternNode>;
+
+/// A trie of nodes with distinct patterns, keyed by token.
+pub struct PatternTree<T> {
+    /// The patterns stored at this level. Once there are branches, at most two remain here: a
+    /// pattern that ends at this depth, and one that continues with `>`.
+    list: Vec<Arc<T>>,
+    /// Subtrees by next token, which may be `*`.
+    branches: HashMap<Box<str>, PatternTree<T>, foldhash::fast::RandomState>,
+}
+
+/// The wildcard subscriptions of one server.
+#[derive(Default)]
+pub struct Matcher {
+    tree: RwLock<Tree>,
+    version: AtomicU64,
+    /// Incremented by changes that may add per-message work, such as a new group or handler.
+    group_version: AtomicU64,
+    pattern_count: AtomicU64,
+}
+
+impl Matcher {
+    /// Returns a counter that changes whenever a pattern is added or removed. Cached matches are
+    /// valid until it changes.
+    pub fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// Like [`Matcher::version`], but also changes when a group or handler is added to a pattern.
+    #[inline]
+    pub fn version_with_groups(&self) -> u64 {
+        self.version() + self.group_version.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of distinct patterns.
+    pub fn len(&self) -> u64 {
+        self.pattern_count.load(Ordering::Relaxed)
+    }
+
+    pub fn subscribe(&self, client: &Arc<Client>, subscription: &Subscription) {
+        let mut tree = self.tree.write();
+        self.get_or_insert(&mut tree, &subscription.pattern).subscribers.write().add(client, subscription);
+        self.group_version.fetch_add(u64::from(subscription.limits_batch_size()), Ordering::Relaxed);
+    }
+
+    pub fn attach_group(&self, group: &Arc<ConsumerGroup>) {
+        let mut tree = self.tree.write();
+        self.get_or_insert(&mut tree, &group.key.0).subscribers.write().attach_group(group);
+        self.group_version.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn detach_group(&self, group: &ConsumerGroup) {
+        let mut tree = self.tree.write();
+        if let Some(node) = tree.find(&group.key.0) {
+            node.subscribers.write().detach_group(group);
+            self.prune(&mut tree, &node);
+        }
+    }
+
+    /// Removes a subscription's handler. Delivery to its pattern is blocked while `flush` runs.
+    pub fn remove_handler(&self, client: &Arc<Client>, subscription: &Subscription, flush: impl FnOnce()) {
+        let node = self.tree.read().find(&subscription.pattern);
+        if let Some(node) = node {
+            node.subscribers.write().remove_handler(client, subscription, flush);
+        }
+    }
+
+    /// Records a peer's interest in a pattern.
+    pub fn set_remote(&self, pattern: &Pattern, peer: &Arc<dyn Remote>, interest: Option<Interest>) {
+        let mut tree = self.tree.write();
+        self.group_version.fetch_add(1, Ordering::Relaxed);
+        if interest.is_some() {
+            remote::set_interest(&mut self.get_or_insert(&mut tree, pattern).remote.write(), peer, interest);
+        } else if let Some(node) = tree.find(pattern) {
+            remote::set_interest(&mut node.remote.write(), peer, None);
+            self.prune(&mut tree, &node);
+        }
+    }
+
+    /// Returns the local subscriber counts for a pattern.
+    pub fn interest(&self, pattern: &Pattern) -> Interest {
+        let node = self.tree.read().find(pattern);
+        node.map(|node| node.subscribers.read().interest()).unwrap_or_default()
+    }
+
+    /// Returns the peers' interest in a pattern.
+    pub fn remote(&self, pattern: &Pattern) -> RemoteInterests {
+        let node = self.tree.read().find(pattern);
+        node.map(|node| node.remote.read().clone()).unwrap_or_default()
+    }
+
+    pub fn patterns(&self) -> Vec<Pattern> {
+        let mut patterns = Vec::new();
+        self.tree.read().collect_patterns(&mut patterns);
+        patterns
+    }
+
+    fn get_or_insert(&self, tree: &mut Tree, pattern: &Pattern) -> Arc<PatternNode> {
+        if let Some(node) = tree.find(pattern) {
+            return node;
+        }
+        let node = tree.insert(PatternNode {
+            pattern: pattern.clone(),
+            subscribers: RwLock::default(),
+            remote: RwLock::default(),
+        });
+        self.pattern_count.fetch_add(1, Ordering::Relaxed);
+        self.version.fetch_add(1, Ordering::Release);
+        node
+    }
+
+    fn prune(&self, tree: &mut Tree, node: &PatternNode) {
+        if node.is_unused() {
+            tree.remove(&node.pattern);
+            self.pattern_count.fetch_sub(1, Ordering::Relaxed);
+            self.version.fetch_add(1, Ordering::Release);
+        }
+    }
+
+    pub fn unsubscribe(&self, client: &Client, subscription: &Subscription) {
+        let mut tree = self.tree.write();
+        let Some(node) = tree.find(&subscription.pattern) else { return };
+        node.subscribers.write().remove(client, subscription);
+        self.prune(&mut tree, &node);
+    }
+
+    /// Returns the patterns that match a channel.
+    pub fn matching(&self, channel: &str) -> Matches {
+        let tree = self.tree.read();
+        let mut nodes = Vec::new();
+        let compared = tree.for_each_match(channel, &mut |node| nodes.push(node.clone()));
+        Matches { version: self.version(), nodes, compared }
+    }
+}
+
+/// The result of [`Matcher::matching`].
+pub struct Matches {
+    /// The [`Matcher::version`] for which the result is valid.
+    pub version: u64,
+    pub nodes: Vec<Arc<PatternNode>>,
+    /// Number of patterns compared. With many `*` patterns, this can far exceed the number of
+    /// matches.
+    pub compared: usize,
+}
+
+/// Returns the token that selects a pattern's branch at `depth`, or `None` if the pattern ends or
+/// has `>` there.
+fn branch_token(pattern: &Pattern, depth: usize) -> Option<&str> {
+    pattern.as_str().split('.').nth(depth).filter(|token| *token != ">")
+}
+
+impl<T> Default for PatternTree<T> {
+    fn default() -> Self {
+        PatternTree { list: Vec::new(), branches: HashMap::default() }
+    }
+}
+
+impl<T: AsRef<Pattern>> PatternTree<T> {
+    pub fn find(&self, pattern: &Pattern) -> Option<Arc<T>> {
+        let mut tree = self;
+        for depth in 0.. {
+            if let Some(node) = tree.list.iter().find(|node| T::as_ref(node) == pattern) {
+                return Some(node.clone());
+            }
+            tree = tree.branches.get(branch_token(pattern, depth)?)?;
+        }
+        None
+    }
+
+    /// Inserts a node and returns it. Its pattern must not already be in the tree.
+    pub fn insert(&mut self, node: T) -> Arc<T> {
+        let node = Arc::new(node);
+        self.insert_at(&node, 0);
+        node
+    }
+
+    /// Removes a pattern and prunes any branches left empty.
+    pub fn remove(&mut self, pattern: &Pattern) {
+        self.remove_at(pattern, 0);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.list.is_empty() && self.branches.is_empty()
+    }
+
+    /// Calls `callback` for each node whose pattern matches `channel`. Returns the number of
+    /// patterns compared.
+    pub fn for_each_match(&self, channel: &str, callback: &mut impl FnMut(&Arc<T>)) -> usize {
+        self.visit(channel, Some(channel), callback)
+    }
+
+    fn insert_at(&mut self, node: &Arc<T>, depth: usize) {
+        match branch_token(T::as_ref(node), depth).filter(|_| !self.branches.is_empty()) {
+            Some(token) => self.branches.entry(token.into()).or_default().insert_at(node, depth + 1),
+            None => self.list.push(node.clone()),
+        }
+        if self.list.len() > MAX_LIST_LEN {
+            for node in std::mem::take(&mut self.list) {
+                match branch_token(T::as_ref(&node), depth) {
+                    Some(token) => self.branches.entry(token.into()).or_default().insert_at(&node, depth + 1),
+                    None => self.list.push(node),
+                }
+            }
+        }
+    }
+
+    fn remove_at(&mut self, pattern: &Pattern, depth: usize) {
+        if let Some(index) = self.list.iter().position(|node| T::as_ref(node) == pattern) {
+            self.list.remove(index);
+            self.list.shrink_to_fit();
+            return;
+        }
+        let Some(token) = branch_token(pattern, depth) else { return };
+        let Some(branch) = self.branches.get_mut(token) else { return };
+        branch.remove_at(pattern, depth + 1);
+        if branch.is_empty() {
+            self.branches.remove(token);
+            if self.branches.is_empty() {
+                self.branches.shrink_to_fit();
+            }
+        }
+    }
+
+    fn collect_patterns(&self, patterns: &mut Vec<Pattern>) {
+        patterns.extend(self.list.iter().map(|node| T::as_ref(node).clone()));
+        for branch in self.branches.values() {
+        branch.collect_patterns(patterns);
+        }
+    }
+
+    /// `path` is the remainder of the channel name at this depth. Recursion is bounded by the limit
+    /// of 16 tokens per name.
+    fn visit(&self, channel: &str, path: Option<&str>, callback: &mut impl FnMut(&Arc<T>)) -> usize {
+        self.list.iter().filter(|node| T::as_ref(node).matches(channel)).for_each(&mut *callback);
+        let Some(path) = path.filter(|_| !self.branches.is_empty()) else { return self.list.len() };
+        let (token, rest) = path.split_once('.').map_or((path, None), |(token, rest)| (token, Some(rest)));
+        let branches = [token, "*"].into_iter().filter_map(|token| self.branches.get(token));
+        self.list.len() + branches.map(|branch| branch.visit(channel, rest, callback)).sum::<usize>()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::client::manager::ClientManager;
+    use crate::outbox::format::TEXT;
+    use crate::time::Now;
+    use proptest::prelude::*;
+    use std::net::SocketAddr;
+
+    fn client() -> Arc<Client> {
+        ClientManager::new(1000).open(SocketAddr::from(([127, 0, 0, 1], 9)), None, &TEXT, Now::read())
+    }
+
+    fn matching_patterns(matcher: &Matcher, channel: &str) -> Vec<String> {
+        let mut names: Vec<_> =
+            matcher.matching(channel).nodes.iter().map(|n| n.pattern.to_string()).collect();
+        names.sort();
+        names
+    }
+
+    prop_compose! {
+        fn pattern()(tokens in prop::collection::vec("a|b|\\*|\\$s", 1..4), rest in any::<bool>()) -> Option<Pattern> {
+            let text = tokens.join(".") + if rest { ".>" } else { "" };
+            Pattern::parse(&text).ok()
+        }
+    }
+
+    proptest! {
+        /// After any sequence of insertions and removals, the trie agrees with a linear scan.
+        #[test]
+        fn agrees_with_naive_matcher(
+            patterns in prop::collection::vec((pattern(), any::<bool>()), 0..20),
+            channels in prop::collection::vec("(a|b|\\$s)(\\.(a|b|c)){0,3}", 1..8),
+        ) {
+            let (matcher, client) = (Matcher::default(), client());
+            let mut subscribed = std::collections::BTreeSet::new();
+            for (pattern, keep) in patterns {
+                let Some(pattern) = pattern else { continue };
+                matcher.subscribe(&client, &Subscription::new(pattern.clone()));
+                subscribed.insert(pattern.clone());
+                if !keep {
+                    matcher.unsubscribe(&client, &Subscription::new(pattern.clone()));
+                    subscribed.remove(&pattern);
+                }
+            }
+            prop_assert_eq!(matcher.len(), subscribed.len() as u64);
+            for channel in channels {
+                let naive: Vec<String> =
+                    subscribed.iter().filter(|p| p.matches(&channel)).map(|p| p.to_string()).collect();
+                prop_assert_eq!(matching_patterns(&matcher, &channel), naive);
+            }
+            for pattern in &subscribed {
+                matcher.unsubscribe(&client, &Subscription::new(pattern.clone()));
+            }
+            prop_assert!(matcher.tree.read().is_empty());
+        }
+    }
+
+    #[test]
+    fn version_changes_only_with_pattern_set() {
+        let (matcher, one, two) = (Matcher::default(), client(), client());
+        let pattern = Pattern::parse("a.*").expect("valid pattern");
+        let ungrouped = Subscription::new(pattern.clone());
+        matcher.subscribe(&one, &ungrouped);
+        let version = matcher.version();
+        let in_group = Subscription { group: Some("g".into()), ..Subscription::new(pattern) };
+        matcher.subscribe(&two, &in_group);
+        matcher.unsubscribe(&two, &in_group);
+        assert_eq!(matcher.version(), version);
+        matcher.unsubscribe(&one, &ungrouped);
+        assert!(matcher.version() > version);
+    }
+}

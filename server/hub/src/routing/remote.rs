@@ -1,0 +1,189 @@
+//! Forwards message batches to peers that have matching subscribers.
+//!
+//! A batch is queued once per peer, however many subscribers the peer has. Batches received from
+//! peers never pass through this module, which prevents forwarding loops.
+
+use crate::turn::TurnContext;
+use crate::outbox::block::EncodedBlock;
+use crate::message::{MessageBatch, Audience};
+use crate::outbox::Outbox;
+use crate::outbox::stream::Stream;
+use hubbub_shared::message::TRANSIENT_SEQ;
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// A peer server, as seen by the routing code.
+pub trait Remote: Send + Sync {
+    /// Returns an ID that is unique among all clients and peers.
+    fn key(&self) -> u64;
+    fn name(&self) -> &Arc<str>;
+    fn outbox(&self) -> &Outbox;
+    /// Returns the link's stream, or `None` in tests.
+    fn stream(&self) -> Option<&dyn Stream>;
+    /// Wakes the link's reader task, so that it can close the link if necessary.
+    fn wake(&self);
+    /// Appends `batch` to `out` in the link protocol's encoding.
+    fn encode_batch(&self, batch: &MessageBatch<'_>, audience: Audience<'_>, out: &mut Vec<u8>);
+}
+
+/// One server's subscriber counts for a channel or pattern.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Interest {
+    /// Number of subscribers outside any group.
+    #[serde(rename = "n", default)]
+    pub ungrouped: u32,
+    /// Number of members, by group name.
+    #[serde(rename = "g", default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub groups: BTreeMap<String, u32>,
+}
+
+impl Interest {
+    pub fn is_empty(&self) -> bool {
+        self.ungrouped == 0 && self.groups.is_empty()
+    }
+}
+
+/// A peer's interest in a channel or pattern.
+#[derive(Clone)]
+pub struct RemoteInterest {
+    pub peer: Arc<dyn Remote>,
+    pub interest: Interest,
+}
+
+/// The interest of all peers in a channel or pattern.
+pub type RemoteInterests = Vec<RemoteInterest>;
+
+/// Replaces the entry for `peer`, or removes it if `interest` is `None` or empty.
+pub fn set_interest(interests: &mut RemoteInterests, peer: &Arc<dyn Remote>, interest: Option<Interest>) {
+    let index = interests.iter().position(|s| s.peer.key() == peer.key());
+    match (index, interest.filter(|interest| !interest.is_empty())) {
+        (Some(index), Some(interest)) => interests[index].interest = interest,
+        (None, Some(interest)) => interests.push(RemoteInterest { peer: peer.clone(), interest }),
+        (Some(index), None) => drop(interests.remove(index)),
+        (None, None) => {}
+    }
+}
+
+/// A peer that a batch is forwarded to.
+struct Target<'a> {
+    peer: &'a Arc<dyn Remote>,
+    /// Whether the batch is for the peer's subscribers outside any group.
+    ungrouped: bool,
+    /// The groups that the peer was selected to serve.
+    groups: SmallVec<[&'a str; 2]>,
+}
+
+#[derive(Default)]
+struct Targets<'a>(SmallVec<[Target<'a>; 4]>);
+
+impl<'a> Targets<'a> {
+    fn get_or_insert(&mut self, peer: &'a Arc<dyn Remote>) -> &mut Target<'a> {
+        let index = self.0.iter().position(|target| target.peer.key() == peer.key()).unwrap_or_else(|| {
+            self.0.push(Target { peer, ungrouped: false, groups: SmallVec::new() });
+            self.0.len() - 1
+        });
+        &mut self.0[index]
+    }
+
+    /// Returns `true` if a peer was already selected for `group`.
+    fn serves(&self, group: &str) -> bool {
+        self.0.iter().any(|target| target.groups.contains(&group))
+    }
+}
+
+/// Forwards a batch to every peer with ungrouped subscribers, and to one peer for each group that
+/// was not served locally.
+///
+/// Returns the expected number of remote receivers.
+pub fn forward<'a>(
+    batch: &MessageBatch<'_>,
+    interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
+    is_served: impl Fn(&str) -> bool,
+    turn: &mut TurnContext,
+) -> u64 {
+    let mut targets = Targets::default();
+    let mut receivers = 0;
+    for RemoteInterest { peer, interest } in interests.clone() {
+        if interest.ungrouped > 0 {
+            // Durable batches are already broadcast to all peers.
+            if batch.first_id.position().is_none() {
+                targets.get_or_insert(peer).ungrouped = true;
+            }
+            receivers += u64::from(interest.ungrouped);
+        }
+        for group in interest.groups.keys() {
+            if is_served(group) || targets.serves(group) {
+                continue;
+            }
+            let rotation = if batch.first_seq == TRANSIENT_SEQ { fastrand::u64(..) } else { batch.first_seq };
+            if let Some(peer) = select_peer(interests.clone(), group, rotation) {
+                targets.get_or_insert(peer).groups.push(group);
+                receivers += 1;
+            }
+        }
+    }
+
+    enqueue(batch, &targets.0, turn);
+    receivers
+}
+
+/// Forwards a batch to one peer with members of `group`, for that group only. Returns `false` if
+/// there is no such peer.
+pub fn forward_to_group<'a>(
+    batch: &MessageBatch<'_>,
+    interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
+    group: &'a str,
+    turn: &mut TurnContext,
+) -> bool {
+    let Some(peer) = select_peer(interests, group, batch.first_id.hlc) else { return false };
+    enqueue(batch, &[Target { peer, ungrouped: false, groups: SmallVec::from_slice(&[group]) }], turn);
+    true
+}
+
+fn enqueue(batch: &MessageBatch<'_>, targets: &[Target<'_>], turn: &mut TurnContext) {
+    let encode = |target: &Target<'_>, out: &mut Vec<u8>| {
+        let audience = Audience { ungrouped: target.ungrouped, groups: &target.groups };
+        target.peer.encode_batch(batch, audience, out);
+    };
+
+    let mut shared_block: Option<EncodedBlock> = None;
+    for target in targets {
+        // There is usually a single peer, so encode directly into its outbox.
+        if targets.len() == 1 || !target.groups.is_empty() {
+            turn.write_to_peer(target.peer, |out| encode(target, out));
+            continue;
+        }
+        let block = shared_block.get_or_insert_with(|| {
+            let mut block = turn.new_block();
+            encode(target, block.buffer_mut());
+            EncodedBlock::new(block)
+        });
+        turn.send_to_peer(target.peer, block);
+    }
+    if let Some(block) = shared_block {
+        turn.recycle(block);
+    }
+}
+
+/// Selects a peer for `group` by round-robin, weighted by member count.
+fn select_peer<'a>(
+    interests: impl Iterator<Item = &'a RemoteInterest> + Clone,
+    group: &str,
+    rotation: u64,
+) -> Option<&'a Arc<dyn Remote>> {
+    let candidates = || {
+        let members = |s: &RemoteInterest| s.interest.groups.get(group).copied().map_or(0, u64::from);
+        interests.clone().filter(|s| s.peer.outbox().is_open()).map(move |s| (s, members(s)))
+    };
+    let total: u64 = candidates().map(|(_, members)| members).sum();
+    let mut rotation = rotation.checked_rem(total)?;
+    candidates().find_map(|(interest, members)| match rotation.checked_sub(members) {
+        Some(remaining) => {
+            rotation = remaining;
+            None
+        }
+        None => Some(&interest.peer),
+    })
+}

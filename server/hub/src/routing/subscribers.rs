@@ -1,0 +1,232 @@
+//! The subscribers of one channel or pattern.
+//!
+//! Subscribers that receive identical bytes form an [`EncodingGroup`], so a fan-out needs one
+//! encoding and one loop for each. In a [`Group`], by contrast, each message goes to a single
+//! member.
+
+use crate::client::{Client, Handler, Subscription};
+use crate::outbox::format::Format;
+use crate::groups::group::ConsumerGroup;
+use crate::routing::remote::Interest;
+use indexmap::IndexMap;
+use smallvec::SmallVec;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::Arc;
+
+/// Clients by key, with constant-time updates and lookups, and array-like iteration.
+pub type Clients = IndexMap<u64, Arc<Client>, foldhash::fast::RandomState>;
+
+/// A subscription that is delivered individually, because it is in a group or has a handler.
+pub struct Member {
+    pub client: Arc<Client>,
+    /// The client-assigned subscription number.
+    pub number: u64,
+    pub handler: Option<Arc<dyn Handler>>,
+}
+
+/// Members by client key and subscription number.
+type Members = IndexMap<(u64, u64), Member, foldhash::fast::RandomState>;
+
+/// Subscribers that receive identical bytes.
+pub struct EncodingGroup {
+    pub format: &'static Format,
+    /// The client-assigned subscription number, for protocols that have one.
+    pub number: u64,
+    pub clients: Clients,
+}
+
+/// The subscribers of one channel or pattern.
+#[derive(Default)]
+pub struct Subscribers {
+    /// There is usually just one, because a channel's clients tend to use the same protocol.
+    encoding_groups: SmallVec<[EncodingGroup; 1]>,
+    /// Ungrouped subscriptions that have a handler.
+    with_handler: Option<Box<Members>>,
+    groups: Vec<Group>,
+}
+
+/// A set of subscribers among which messages are distributed, each message going to one member.
+pub struct Group {
+    pub name: Arc<str>,
+    /// Set if members acknowledge messages. Such a group persists without members.
+    pub consumer_group: Option<Arc<ConsumerGroup>>,
+    members: Members,
+    next: AtomicUsize,
+}
+
+impl Subscribers {
+    pub fn add(&mut self, client: &Arc<Client>, subscription: &Subscription) {
+        let number = subscription.number;
+        let member = || Member { client: client.clone(), number, handler: subscription.handler.clone() };
+        if let Some(name) = &subscription.group {
+            let found = self.find_group(name, subscription.consumer_config.is_some());
+            if found.is_none() && subscription.consumer_config.is_some() {
+                // The consumer group was deleted concurrently.
+                return;
+            }
+            let index = found.unwrap_or_else(|| {
+                self.groups.push(Group::new(name, None));
+                self.groups.len() - 1
+            });
+            let group = &mut self.groups[index];
+            if let Some(handler) = &subscription.handler {
+                handler.set_group(name);
+            }
+            group.members.insert((client.key, number), member());
+            if let (Some(consumer_group), Some(config)) = (&group.consumer_group, subscription.consumer_config) {
+                consumer_group.join(client, config);
+            }
+            return;
+        }
+
+        if subscription.handler.is_some() {
+            self.with_handler.get_or_insert_default().insert((client.key, number), member());
+            return;
+        }
+
+        let format = client.format();
+        let is_same = |group: &EncodingGroup| group.number == number && group.format == format;
+        let index = self.encoding_groups.iter().position(is_same).unwrap_or_else(|| {
+            self.encoding_groups.push(EncodingGroup { format, number, clients: Clients::default() });
+            self.encoding_groups.len() - 1
+        });
+        self.encoding_groups[index].clients.insert(client.key, client.clone());
+    }
+
+    pub fn ungrouped_count(&self) -> usize {
+        self.encoding_groups.iter().map(|group| group.clients.len()).sum::<usize>() + self.with_handler().len()
+    }
+
+    /// Removes a subscription that was previously passed to [`Subscribers::add`].
+    pub fn remove(&mut self, client: &Client, subscription: &Subscription) {
+        let Some(name) = &subscription.group else {
+            if subscription.handler.is_some() {
+                self.with_handler.take_if(|members| {
+                    members.swap_remove(&(client.key, subscription.number));
+                    members.is_empty()
+                });
+            } else if let Some(index) = self.encoding_groups.iter().position(|group| group.clients.contains_key(&client.key))
+            {
+                let clients = &mut self.encoding_groups[index].clients;
+                clients.swap_remove(&client.key);
+                if clients.is_empty() {
+                    self.encoding_groups.swap_remove(index);
+                } else if clients.capacity() > 64 && clients.len() < clients.capacity() / 4 {
+                    // Release memory after a mass unsubscribe.
+                    clients.shrink_to(clients.len() * 2);
+                }
+            }
+            return;
+        };
+
+        if let Some(index) = self.find_group(name, subscription.consumer_config.is_some()) {
+            let Group { members, consumer_group, .. } = &mut self.groups[index];
+            members.swap_remove(&(client.key, subscription.number));
+            if let Some(consumer_group) = consumer_group {
+                consumer_group.leave(client);
+            } else if members.is_empty() {
+                self.groups.swap_remove(index);
+            }
+        }
+    }
+
+    fn find_group(&self, group: &str, is_durable: bool) -> Option<usize> {
+        self.groups.iter().position(|existing| *existing.name == *group && existing.consumer_group.is_some() == is_durable)
+    }
+
+    pub fn attach_group(&mut self, consumer_group: &Arc<ConsumerGroup>) {
+        self.groups.push(Group::new(&consumer_group.key.1, Some(consumer_group.clone())));
+    }
+
+    pub fn detach_group(&mut self, consumer_group: &ConsumerGroup) {
+        self.groups.retain(|group| group.consumer_group.as_ref().is_none_or(|existing| existing.key != consumer_group.key));
+    }
+
+    /// Calls `flush`, then removes the subscription's handler, which moves it into an encoding
+    /// group.
+    pub fn remove_handler(
+        &mut self,
+        client: &Arc<Client>,
+        subscription: &Subscription,
+        flush: impl FnOnce(),
+    ) {
+        flush();
+        self.remove(client, subscription);
+        self.add(client, &Subscription { handler: None, ..subscription.clone() });
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.groups.is_empty() && self.encoding_groups.is_empty() && self.with_handler.is_none()
+    }
+
+    #[inline]
+    pub fn encoding_groups(&self) -> &[EncodingGroup] {
+        &self.encoding_groups
+    }
+
+    /// Returns the ungrouped subscriptions that have a handler.
+    #[inline]
+    pub fn with_handler(&self) -> impl ExactSizeIterator<Item = &Member> {
+        self.with_handler.as_deref().map(Members::values).unwrap_or_default()
+    }
+
+    /// Returns `true` if the client is in an encoding group.
+    pub fn contains(&self, client: &Client) -> bool {
+        self.encoding_groups.iter().any(|group| group.clients.contains_key(&client.key))
+    }
+
+    pub fn groups(&self) -> &[Group] {
+        &self.groups
+    }
+
+    /// Returns the subscriber counts to advertise to peers.
+    pub fn interest(&self) -> Interest {
+        Interest {
+            ungrouped: self.ungrouped_count() as u32,
+            // Consumer groups are omitted, because every server loads them from the database.
+            groups: self
+                .groups
+                .iter()
+                .filter(|group| group.consumer_group.is_none())
+                .map(|group| (group.name.to_string(), group.members.len() as u32))
+                .collect(),
+        }
+    }
+
+    /// Returns the number of subscribers, including group members.
+    pub fn len(&self) -> usize {
+        self.ungrouped_count() + self.groups.iter().map(|group| group.members.len()).sum::<usize>()
+    }
+
+    /// Returns all subscribers, including group members.
+    pub fn clients(&self) -> impl Iterator<Item = &Arc<Client>> {
+        let members = self
+            .groups
+            .iter()
+            .flat_map(|g| g.members.values())
+            .chain(self.with_handler())
+            .map(|member| &member.client);
+        self.encoding_groups.iter().flat_map(|group| group.clients.values()).chain(members)
+    }
+}
+
+impl Group {
+    fn new(name: &Arc<str>, consumer_group: Option<Arc<ConsumerGroup>>) -> Group {
+        Group { name: name.clone(), consumer_group, members: IndexMap::default(), next: AtomicUsize::new(0) }
+    }
+}
+
+/// Selects the next member by round-robin across `groups`, which share a name. Ignores members for
+/// which `skip` returns `true`.
+pub fn select_member<'a>(groups: &[&'a Group], mut skip: impl FnMut(&Member) -> bool) -> Option<&'a Member> {
+    let start = groups.first()?.next.fetch_add(1, Ordering::Relaxed);
+    let count: usize = groups.iter().map(|group| group.members.len()).sum();
+    let member = |mut n: usize| {
+        groups.iter().find_map(|group| {
+            let member = group.members.get_index(n);
+            n = n.wrapping_sub(group.members.len());
+            member.map(|(_, member)| member)
+        })
+    };
+    (0..count).filter_map(|n| member(start.wrapping_add(n) % count)).find(|member| !skip(member))
+}

@@ -1,0 +1,575 @@
+//! Server lifecycle: wires the components together, starts their tasks, and shuts them down in
+//! order.
+
+pub mod reload;
+pub(crate) mod scheduler;
+pub(crate) mod startup;
+pub mod systemd;
+pub mod database_watcher;
+
+use crate::cluster::discovery::runtime_dir::RuntimeDir;
+use crate::cluster::peer_port::{advertised, on_loopback, PeerPort, ROUTE_PROBE_ADDR};
+use crate::cluster::crypto::KeyRing;
+use crate::cluster::driver::{DriverConfig, Driver};
+use crate::cluster::{discovery, Member};
+use crate::config::{Config, JoinAddr, StoreConfig};
+use crate::control::{self, ReadyInfo};
+use crate::files::data_dir::Marker;
+use crate::engine;
+use crate::engine::peer_registry::{self, PeerRegistry};
+use crate::groups::GroupTasks;
+use crate::net::listener::{Listener, Port};
+use crate::net::writer::Writer;
+use crate::operations::Server;
+use crate::protocols::Protocols;
+use crate::app::reload::Reloader;
+use crate::rt;
+
+use crate::app::startup::{OpenDatabase, BoundServer};
+use crate::store::{self, DatabaseArchive, Store};
+use crate::supervisor;
+
+
+use anyhow::Context;
+use async_signal::{Signal, Signals};
+use futures::future::{join_all, select, Either};
+use futures::StreamExt;
+use hubbub_hub::quota::memory;
+use hubbub_hub::{TurnContext, Hub, Now, SysEvent};
+use hubbub_shared::fingerprint::Fingerprint;
+use sd_notify::NotifyState;
+use std::future::Future;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// How long before the drain deadline to fail pending requests, leaving a few round trips to
+/// deliver the errors.
+const DRAIN_CLOSE_MARGIN: Duration = Duration::from_millis(500);
+/// The minimum time allowed for each flush during shutdown, even if the drain deadline has passed.
+const MIN_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// The longest uninterrupted wait. Bounds the error if the wall clock is changed or the machine is
+/// suspended.
+const MAX_SLEEP: Duration = Duration::from_secs(60);
+
+/// Runs the server, blocking until it has shut down.
+///
+/// `sockets` are the listeners passed by systemd socket activation, if any.
+pub fn run(config: Config, sockets: Vec<TcpListener>, reloader: Reloader) -> anyhow::Result<()> {
+    let now = Now::read();
+    supervisor::install();
+    memory::set_limit(config.limits.max_memory);
+    let bound = startup::start(&config, sockets, now)?;
+    rt::run(serve(config, bound, reloader, now))
+}
+
+async fn serve(mut config: Config, bound: BoundServer, reloader: Reloader, now: Now) -> anyhow::Result<()> {
+    let BoundServer { services, cluster, listener, extra_listeners, peer_port, runtime_dir, .. } = bound;
+    let BoundServer { data_dir, database: OpenDatabase { mut database, marker_dir, .. }, ready_info, guards, .. } = bound;
+    let has_shared_state = !matches!(config.store, StoreConfig::MemoryCluster);
+    let policy = startup::load_retention(&mut *database, &mut config);
+    let add_hint =
+        |error| startup::with_recovery_hint(error, marker_dir.as_ref().unwrap_or(&data_dir), config.store.postgres());
+    let policy = policy.map_err(add_hint)?;
+
+    let hub = Hub::new(
+        &cluster.name,
+        &cluster.origin,
+        config.limits.clone(),
+        vec![services.clone(), cluster.clone()],
+    );
+    let writer = Writer::start(Arc::new(hub));
+    let hub = &writer.hub;
+    hub.channels.history.set_rules(config.retention_rules.clone());
+    let watch = has_shared_state.then(|| database.watch()).transpose().context("cannot watch the database")?;
+    if has_shared_state {
+        store::restore(&mut *database, &policy, hub).map_err(add_hint)?;
+        store::acl::restore(&mut *database.reader()?, &cluster.access).map_err(add_hint)?;
+    }
+
+    let store = Arc::new(Store::start(database, marker_dir.as_deref().map(Marker::new), hub).map_err(add_hint)?);
+    let server = Server::new(hub.clone(), services, cluster, Some(store.clone()));
+    let server = Arc::new(if has_shared_state { server } else { server.without_shared_state() });
+    if let Ok(engine) = server.engine() {
+        server.channel_sync.refresh(engine).await.context("cannot load the channels")?;
+    }
+
+    let signals = Signals::new(handled_signals()).context("cannot register signal handlers")?;
+    guards.pid_file.write_ready_info(&ready_info).context("cannot write the pid file's metadata")?;
+    let ready_file = RemoveOnDrop(config.ready_file.clone());
+
+    // The first call opens a socket pair. Do it now, before clients can exhaust the file
+    // descriptors.
+    rt::yield_now().await;
+    let mut turn = TurnContext::new(now);
+    hub.announce(&SysEvent::ServerJoined { name: &hub.name, origin: &hub.origin }, &mut turn);
+    writer.finish_turn(turn).await;
+
+    server.services.pool.set_max_threads(config.workers);
+    server.passwords.set_max_threads(config.workers);
+    rt::spawn(expire_provisional(server.clone(), writer.clone()));
+    rt::spawn(expire_replies(server.clone(), writer.clone()));
+    rt::spawn(forward_hints(server.clone(), writer.clone()));
+    rt::spawn(deliver_results(server.clone(), writer.clone()));
+    rt::spawn(engine::run_store_callbacks(store.clone(), writer.clone()));
+    if has_shared_state {
+        let archive = DatabaseArchive {
+            store: store.clone(),
+            services: server.services.clone(),
+            server: hub.channels.history.id(0).server,
+            is_failing: Arc::default(),
+        };
+        let _ = server.services.archive.set(Arc::new(archive));
+        rt::spawn(engine::follow_commits(store.clone(), writer.clone()));
+    }
+    rt::spawn(enforce_acls(server.clone(), writer.clone()));
+    if let Ok(engine) = server.engine() {
+        server.acl.start(engine, &writer);
+        server.channel_sync.start(engine, &writer);
+        rt::spawn(server.inboxes.clone().run(engine.clone(), writer.clone()));
+    }
+    let groups = GroupTasks::start(&server, &writer).await.context("cannot load the consumer groups")?;
+    if let Some(tls) = &listener.tls {
+        rt::spawn(tls.clone().reload_on_change());
+        let _ = server.cluster.tls.set(tls.clone());
+    }
+
+    let protocols = Protocols::new(&server, &config.web, &data_dir);
+    rt::spawn(watch_signals(
+        signals,
+        server.clone(),
+        config.drain_deadline,
+        reloader,
+        protocols.lame_duck(&writer),
+    ));
+    if config.until_stdin_ends {
+        watch_stdin(server.clone(), config.drain_deadline)
+            .context("cannot watch standard input")?;
+    }
+    protocols
+        .start(&writer, |name| ready_info.ports.get(name).map(|addr| advertised_addr(&config, *addr)))
+        .await
+        .context("cannot load the MQTT state")?;
+    let (driver, expected_peers) = join_cluster(&server, &writer, &config, peer_port, &runtime_dir, now).await?;
+
+    let mut failure = None;
+    let timeout = {
+        let extra_ports =
+            extra_listeners.into_iter().filter_map(|(name, listener)| Some((listener, protocols.port(name)?)));
+        let ports = std::iter::once((listener, protocols.client_port())).chain(extra_ports);
+        let accept = |(listener, port): (Listener, Port)| listener.run(Arc::new(port), writer.clone());
+        let accepting = pin!(async {
+            discovery::wait_for_links(&driver, &expected_peers, &config.cluster).await;
+            if let Ok(engine) = server.engine() {
+                // Until now, peers committed channel changes without waiting for this server. If
+                // the refresh fails, the next poll retries it.
+                let _ = server.channel_sync.refresh(engine).await;
+            }
+            protocols.on_linked().await;
+            if let Some(groups) = &groups {
+                groups.on_linked().await;
+            }
+            if let Some(watch) = watch {
+                // Start only once linked, so that messages published through SQL also reach queue
+                // groups on peers.
+                let (store, hub) = (store.clone(), hub.clone());
+                rt::unblock(move || database_watcher::start(watch, &store, &hub))
+                    .await
+                    .context("cannot start the database watcher")?;
+            }
+            announce_ready(
+                &config,
+                &ready_info,
+                server.cluster.fingerprint(),
+                server.access.has_accounts(),
+                &data_dir,
+            )?;
+            systemd::notify(&[NotifyState::Ready]);
+            rt::spawn(systemd::report_status(writer.hub.clone()));
+            let draining = server.clone();
+            let stop = async move { wait_for_drain_request(&draining).await };
+            rt::spawn(scheduler::publish_due(server.clone(), writer.clone(), stop));
+            join_all(ports.map(accept)).await;
+            Ok(())
+        });
+        let (drain_requested, name_conflict) = (pin!(wait_for_drain_request(&server)), pin!(driver.wait_for_conflict()));
+        match select(accepting, select(drain_requested, name_conflict)).await {
+            Either::Left((result, _)) => {
+                failure = result.err();
+                config.drain_deadline
+            }
+            Either::Right((Either::Left((timeout, _)), _)) => timeout,
+            Either::Right((Either::Right((message, _)), _)) => {
+                failure = Some(anyhow::Error::msg(message));
+                config.drain_deadline
+            }
+        }
+        // The listeners are dropped here, so the kernel refuses new connections from now on.
+    };
+
+    systemd::notify(&[NotifyState::Stopping]);
+    let deadline = Instant::now() + timeout;
+    driver.drain();
+    protocols.drain(&writer).await;
+    drain(&server, &writer, deadline).await;
+
+    if let Some(groups) = groups {
+        rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), groups.stop()).await;
+    }
+    rt::timeout_at(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT), protocols.flush()).await;
+    // Allow the links time to flush even if a slow client has used up the deadline.
+    driver.leave(deadline.max(Instant::now() + MIN_FLUSH_TIMEOUT)).await;
+    if let Ok(engine) = server.engine() {
+        server.acl.save_token_uses(engine);
+    }
+
+    // Final flush, now that the state can no longer change.
+    rt::timeout_at(Instant::now() + MIN_FLUSH_TIMEOUT, protocols.flush()).await;
+    peer_registry::unregister(&store, server.cluster.id);
+    let closed = rt::unblock(move || store.close()).await.context("cannot save all data");
+    drop((ready_file, guards));
+
+    if let Some(failure) = failure {
+        if let Err(error) = closed {
+            log::error!("{error:#}");
+        }
+        return Err(failure);
+    }
+    closed?;
+    log::info!(
+        seconds = server.cluster.uptime_s(Now::read()), clients_total = hub.counters.clients_total.get(),
+        messages_in = hub.counters.messages_in.get(), messages_out = hub.counters.messages_out.get();
+        "hubbubd stopped"
+    );
+    Ok(())
+}
+
+/// Writes the ready file and logs that the server is accepting clients.
+fn announce_ready(
+    config: &Config,
+    ready_info: &ReadyInfo,
+    tls: Option<Fingerprint>,
+    has_accounts: bool,
+    data_dir: &Path,
+) -> anyhow::Result<()> {
+    if let Some(path) = &config.ready_file {
+        control::write_ready_file(path, ready_info)
+            .with_context(|| format!("cannot write {}", path.display()))?;
+    }
+
+    let (addr, peer_addr) = (ready_info.client_addr, ready_info.peer_addr.map(|addr| addr.to_string()));
+    let scheme = if tls.is_some() { "https" } else { "http" };
+    log::info!(
+        name = ready_info.name.as_str(), addr:% = addr, pid = ready_info.pid, version = env!("CARGO_PKG_VERSION"),
+        peer_addr = peer_addr.as_deref(), cluster = config.cluster.name.as_str(), threads = config.threads,
+        max_clients = config.limits.max_clients, data_dir:% = data_dir.display(),
+        database = ready_info.database.as_deref();
+        "ready; open {scheme}://{} in a browser", on_loopback(addr)
+    );
+    if let Some(fingerprint) = tls {
+        log::info!(
+            fingerprint:% = fingerprint;
+            "TLS on the same port; connect with: hubbub --server tls://{}", on_loopback(addr)
+        );
+    }
+    for (name, addr) in &ready_info.ports {
+        log::info!(protocol = name.as_str(), addr:% = addr; "listening for {} clients", name.to_uppercase());
+    }
+    for (name, addr) in &ready_info.legacy {
+        log::info!(protocol = name.as_str(), addr:% = addr; "listening for legacy {name} clients");
+    }
+
+    if (!addr.ip().is_loopback() || config.web.base_url.is_some() && !config.insecure) && !has_accounts {
+        if config.insecure {
+            log::warn!(addr:% = addr; "no accounts exist: anyone who can reach this address has full access");
+        } else {
+            log::warn!("no accounts exist yet; add an admin with: hubbub account add NAME --admin");
+        }
+    }
+    Ok(())
+}
+
+/// Starts gossip and discovery. Returns the cluster driver and the run IDs of the peers known to be
+/// running.
+async fn join_cluster(
+    server: &Server,
+    writer: &Arc<Writer>,
+    config: &Config,
+    peer_port: PeerPort,
+    runtime_dir: &RuntimeDir,
+    now: Now,
+) -> anyhow::Result<(Arc<Driver>, Vec<String>)> {
+    let cluster = &server.cluster;
+    let advertise = |bound| advertised_addr(config, bound);
+    let client_addr = cluster.client_addr().map_or(peer_port.addr, advertise);
+    let peer_addr = advertise(peer_port.addr);
+    cluster.set_addrs(client_addr, Some(peer_addr));
+    let local_member = Member {
+        id: cluster.id,
+        generation: 0,
+        name: cluster.name.clone(),
+        pid: std::process::id(),
+        client_addr,
+        peer_addr,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    let name = &config.cluster.name;
+    let registry = match server.engine() {
+        Ok(engine) => Some(PeerRegistry::join(engine.store.clone(), name, &local_member).await?),
+        Err(_) => None,
+    };
+    let secrets: Vec<_> = config.cluster.secrets.iter().map(|secret| secret.expose().to_owned()).collect();
+    let keys = registry.as_ref().map_or_else(|| KeyRing::new(name, &secrets), PeerRegistry::keys);
+
+    let driver_config = DriverConfig { me: local_member, cluster: name.clone(), keys, tcp: peer_port.tcp, udp: peer_port.udp };
+    let driver = Driver::start(writer, cluster, driver_config, now)
+        .with_context(|| format!("cannot accept peers on {}", peer_port.addr))?;
+    discovery::start(&driver, registry.is_none().then_some(runtime_dir), &config.cluster)
+        .context("cannot start multicast discovery")?;
+    let expected_peers = match registry {
+        Some(registry) => {
+            let run_ids = registry.peer_run_ids();
+            rt::spawn(registry.run(driver.clone()));
+            run_ids
+        }
+        None => discovery::local_peers(&driver, runtime_dir).await.into_iter().map(|peer| peer.id).collect(),
+    };
+    Ok((driver, expected_peers))
+}
+
+/// Returns the address at which other hosts can reach a socket bound to `bound`.
+fn advertised_addr(config: &Config, bound: SocketAddr) -> SocketAddr {
+    advertised(bound, Some(config.cluster.join.iter().find_map(JoinAddr::ip).unwrap_or(ROUTE_PROBE_ADDR)))
+}
+
+async fn wait_for_drain_request(server: &Server) -> Duration {
+    loop {
+        let requested = server.drain_requested.listen();
+        if let Some(timeout) = server.drain_timeout() {
+            return timeout;
+        }
+        requested.await;
+    }
+}
+
+/// Disconnects all clients, those with requests in flight last, and waits until their sockets are
+/// flushed and closed or `deadline` passes.
+async fn drain(server: &Server, writer: &Writer, deadline: Instant) {
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    let (clients, sockets) = (&server.hub.clients, &writer.sockets);
+    log::info!(clients = clients.count(), within_ms = timeout.as_millis() as u64; "draining");
+    let force_close_at = deadline.checked_sub(DRAIN_CLOSE_MARGIN.min(timeout / 2)).unwrap_or(deadline);
+
+    loop {
+        let change = select(server.services.reply_sent.listen(), sockets.closed.listen());
+        let mut turn = TurnContext::new(Now::read());
+        server.drain_clients(true, &mut turn);
+        writer.finish_turn(turn).await;
+        if clients.count() == 0 {
+            break;
+        }
+        if rt::timeout_at(force_close_at, change).await.is_none() {
+            let mut turn = TurnContext::new(Now::read());
+            server.drain_clients(false, &mut turn);
+            writer.finish_turn(turn).await;
+            break;
+        }
+    }
+
+    loop {
+        let closed = sockets.closed.listen();
+        if sockets.count() == 0 {
+            return;
+        }
+        if rt::timeout_at(deadline, closed).await.is_none() {
+            log::warn!(left = sockets.count(); "drain deadline exceeded with connections still open");
+            return;
+        }
+    }
+}
+
+/// Returns the signals to handle. Omits SIGHUP if it is ignored, as under `nohup`.
+fn handled_signals() -> Vec<Signal> {
+    let ignores_hangup = || -> Option<bool> {
+        let status = std::fs::read_to_string("/proc/self/status").ok()?;
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+        Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
+    };
+    let mut signals = vec![Signal::Term, Signal::Int, Signal::Usr1, Signal::Usr2];
+    if !ignores_hangup().unwrap_or(true) {
+        signals.push(Signal::Hup);
+    }
+    signals
+}
+
+/// Handles signals for the lifetime of the process.
+///
+/// - SIGTERM and SIGINT request a drain. A second such signal exits immediately.
+/// - SIGHUP reloads the configuration, or acts as SIGTERM if the terminal was closed.
+/// - SIGUSR2 awaits `lame_duck` and then requests a drain.
+async fn watch_signals(
+    mut signals: Signals,
+    server: Arc<Server>,
+    timeout: Duration,
+    reloader: Reloader,
+    lame_duck: impl Future<Output = ()> + Send + 'static,
+) {
+    let mut lame_duck = Some(lame_duck);
+    let has_terminal = || std::fs::File::open("/dev/tty").is_ok();
+    let (mut is_stopping, mut had_terminal) = (false, has_terminal());
+    loop {
+        let signal = match rt::timeout_at(Instant::now() + MAX_SLEEP, signals.next()).await {
+            Some(Some(Ok(signal))) => signal,
+            Some(_) => return,
+            // The terminal may have closed without a SIGHUP.
+            None => {
+                had_terminal = has_terminal();
+                continue;
+            }
+        };
+        if signal == Signal::Hup && has_terminal() == had_terminal {
+            reloader.run().await;
+            continue;
+        }
+        // Scripts written for mosquitto and nats-server send SIGUSR1 to save state or rotate the
+        // log, and SIGUSR2 to enter lame duck mode.
+        if signal == Signal::Usr1 {
+            log::info!(
+                "ignored SIGUSR1: the state is saved continuously, and there is no log file to reopen"
+            );
+            continue;
+        }
+        if signal == Signal::Usr2 {
+            if let Some(lame_duck) = lame_duck.take() {
+                log::info!("entering lame duck mode");
+                let server = server.clone();
+                rt::spawn(async move {
+                    lame_duck.await;
+                    server.request_drain(timeout);
+                });
+            }
+            continue;
+        }
+        if std::mem::replace(&mut is_stopping, true) {
+            log::warn!(signal:? = signal; "second stop signal received; exiting immediately");
+            crate::logging::finish();
+            std::process::exit(1);
+        }
+        log::info!(signal:? = signal; "stop signal received");
+        server.request_drain(timeout);
+    }
+}
+
+/// Spawns a thread that requests a drain when standard input reaches end of file.
+fn watch_stdin(server: Arc<Server>, timeout: Duration) -> io::Result<()> {
+    let watcher = thread::Builder::new().name("stdin".into());
+    let watch = move || {
+        let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
+        log::info!("standard input closed");
+        server.request_drain(timeout);
+    };
+    watcher.spawn(watch).map(drop)
+}
+
+/// Closes provisional connections that do not authenticate in time.
+async fn expire_provisional(server: Arc<Server>, writer: Arc<Writer>) {
+    const INTERVAL: Duration = Duration::from_millis(500);
+    loop {
+        let added = server.hub.provisional.added.listen();
+        let clients = server.hub.provisional.connections();
+        if clients.is_empty() {
+            added.await;
+        }
+        let mut turn = TurnContext::new(Now::read());
+        for client in clients {
+            server.expire_provisional(&client, &mut turn);
+            writer.yield_if_needed(&mut turn).await;
+        }
+        writer.finish_turn(turn).await;
+        rt::sleep(INTERVAL).await;
+    }
+}
+
+/// Delivers the results of the worker pool to the requesting clients.
+async fn deliver_results(server: Arc<Server>, writer: Arc<Writer>) {
+    while let Some(outcome) = server.services.pool.next_outcome().await {
+        let mut turn = TurnContext::new(Now::read());
+        server.services.on_pool_outcome(&outcome, &server.hub, &mut turn);
+        writer.finish_turn(turn).await;
+    }
+}
+
+/// Forwards this server's invalidation hints to its peers.
+async fn forward_hints(server: Arc<Server>, writer: Arc<Writer>) {
+    let peers = &server.cluster.peers;
+    let outgoing = peers.hints.outgoing();
+    loop {
+        let hints = outgoing.next().await.into_iter().collect();
+        let mut turn = TurnContext::new(Now::read());
+        peers.send_hints(hints, &mut turn);
+        writer.finish_turn(turn).await;
+    }
+}
+
+/// Re-authorizes connected clients after ACL changes and token expiry.
+async fn enforce_acls(server: Arc<Server>, writer: Arc<Writer>) {
+    // The first iteration always runs, in case the server crashed between a revocation and its
+    // cleanup.
+    let (mut acl_version, mut next_expiry) = (None, None);
+    loop {
+        let changed = server.access.changed.listen();
+        let mut turn = TurnContext::new(Now::read());
+        let waiters = Arc::new(server.acl.take_enforcement_waiters());
+        let now_ms = turn.now.unix_ms;
+        let has_expired = next_expiry.is_some_and(|at_ms| at_ms <= now_ms);
+        next_expiry = server.access.cache().next_expiry(now_ms);
+        if has_expired || acl_version != Some(server.access.acl_version(None)) {
+            acl_version = Some(server.access.acl_version(None));
+            rt::spawn(scheduler::delete_revoked(server.clone(), waiters.clone()));
+            for client in server.hub.clients.all() {
+                server.enforce_acl(&client, &mut turn);
+                writer.yield_if_needed(&mut turn).await;
+            }
+        }
+        drop(waiters);
+        writer.finish_turn(turn).await;
+        let remaining = next_expiry.map_or(MAX_SLEEP, |at_ms| {
+            Duration::from_millis(u64::try_from(at_ms - Now::read().unix_ms).unwrap_or_default())
+        });
+        rt::timeout_at(Instant::now() + remaining.min(MAX_SLEEP), changed).await;
+    }
+}
+
+/// Times out pending requests at their deadlines.
+async fn expire_replies(server: Arc<Server>, writer: Arc<Writer>) {
+    let services = &server.services;
+    loop {
+        let deadline_changed = services.deadline_changed.listen();
+        match services.next_deadline() {
+            None => deadline_changed.await,
+            Some(deadline) => {
+                if rt::timeout_at(deadline, deadline_changed).await.is_none() {
+                    let mut turn = TurnContext::new(Now::read());
+                    services.expire(&server.hub, &mut turn);
+                    writer.finish_turn(turn).await;
+                    rt::acquire_time_slice().await;
+                }
+            }
+        }
+    }
+}
+
+/// Removes a file when dropped.
+struct RemoveOnDrop(Option<PathBuf>);
+
+impl Drop for RemoveOnDrop {
+    fn drop(&mut self) {
+        if let Some(path) = &self.0 {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Configuration reload on SIGHUP or `systemctl reload`.
+//!
+//! Only the log level can change at run time. Certificates and ACLs are updated automatically and
+//! need no reload.
+
+use crate::config::{LoadedConfig, Setting, ConfigErrors};
+use crate::rt;
+use crate::app::systemd;
+use sd_notify::NotifyState;
+use std::sync::Arc;
+
+/// Loads the configuration from the same sources as at startup.
+pub type ConfigLoader = Arc<dyn Fn() -> Result<LoadedConfig, ConfigErrors> + Send + Sync>;
+
+/// The only option that can change without a restart.
+const LOG_LEVEL: &str = "log-level";
+
+/// Reloads the configuration and compares it with the settings at startup.
+pub struct Reloader {
+    loader: ConfigLoader,
+    settings: Vec<Setting>,
+}
+
+impl Reloader {
+    /// Creates a reloader for a server that was started with `settings`.
+    pub fn new(loader: ConfigLoader, settings: Vec<Setting>) -> Reloader {
+        Reloader { loader, settings }
+    }
+
+    /// Reloads the configuration and logs the outcome.
+    pub async fn run(&self) {
+        let timestamp = NotifyState::monotonic_usec_now().ok();
+        let states: Vec<_> = [NotifyState::Reloading].into_iter().chain(timestamp).collect();
+        systemd::notify(&states);
+
+        let loader = self.loader.clone();
+        match rt::unblock(move || loader()).await {
+            Ok(loaded) => {
+                log::set_max_level(loaded.config.log_level);
+                let pending = self.options_needing_restart(&loaded.settings);
+                log::info!("configuration reloaded");
+                if !pending.is_empty() {
+                    log::warn!("restart required to apply these options: {}", pending.join(", "));
+                }
+            }
+            Err(errors) => {
+                for error in &errors.0 {
+                    log::error!("{error}");
+                }
+                log::error!("reload failed; keeping the previous configuration");
+            }
+        }
+
+        systemd::notify(&[NotifyState::Ready]);
+    }
+
+    fn options_needing_restart(&self, new: &[Setting]) -> Vec<&'static str> {
+        let pairs = self.settings.iter().zip(new);
+        let changed = pairs.filter(|(old, new)| old.value != new.value).map(|(old, _)| old.name);
+        changed.filter(|name| *name != LOG_LEVEL).collect()
+    }
+}

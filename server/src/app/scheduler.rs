@@ -1,0 +1,110 @@
+//! Tasks that publish scheduled messages when they are due and delete the schedules of revoked
+//! senders. They run on every server.
+//!
+//! A message for a durable channel is committed together with the deletion of its timer, so it is published exactly once.
+//! Any other message is published again if its server fails before the deletion.
+
+use crate::engine::schedules::Schedule;
+use crate::engine::{Consumer, POLL_INTERVAL};
+use crate::net::writer::Writer;
+use crate::operations::Server;
+use crate::rt;
+use futures::future::{select, Either};
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{escaped_len, TurnContext, Now};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::queue::{self, Claim, Job};
+use std::future::Future;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long to delay overdue messages after startup, so that subscribers can reconnect first.
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
+/// The rate limit for messages that fall due together, chosen so that subscribers can keep up.
+const BYTES_PER_SECOND: f64 = 10e6;
+/// The limits of one claim. Small enough to publish well within the lease, even if escaping expands
+/// the payloads sixfold.
+const CLAIM: Claim = Claim { jobs: 256, bytes: 1 << 20, lease: Duration::from_secs(10) };
+/// The retry delay when a capacity limit rejects the message or its channel.
+const RETRY_WHEN_FULL: Duration = Duration::from_secs(60);
+/// The retry delay after a database error.
+const RETRY_AFTER_FAILURE: Duration = Duration::from_secs(5);
+
+/// Publishes messages when they are due, until `stop` completes.
+pub async fn publish_due(server: Arc<Server>, writer: Arc<Writer>, stop: impl Future) {
+    let Ok(schedules) = server.schedules() else { return };
+    let next_due = schedules.timers.query(Tenant::default().id, queue::next_due).await;
+    if next_due.is_ok_and(|next| next.flatten().is_some_and(|next| next < STARTUP_GRACE)) {
+        rt::sleep(STARTUP_GRACE).await;
+    }
+
+    let consumer = schedules.timers.consumer();
+    let mut stop = pin!(stop);
+    while let Either::Right((due, _)) = select(stop.as_mut(), pin!(consumer.claim(CLAIM))).await {
+        // The sender's credentials may be newer than this server's cache. On failure, the leases expire.
+        if server.refresh_acl().await.is_ok() {
+            publish(&server, &writer, &consumer, due).await;
+        }
+    }
+}
+
+/// Deletes the schedules of revoked senders, and retries until that succeeds. Drops `waiters` after the first attempt.
+pub async fn delete_revoked(server: Arc<Server>, waiters: impl Send) {
+    let mut result = server.delete_revoked_schedules().await;
+    drop(waiters);
+    while result.is_err() {
+        rt::sleep(POLL_INTERVAL).await;
+        result = server.delete_revoked_schedules().await;
+    }
+}
+
+/// Publishes the claimed schedules, pausing so that subscribers can drain their outboxes.
+async fn publish(server: &Server, writer: &Writer, consumer: &Consumer, due: Vec<Job>) {
+    let decode = |job: Job| {
+        let lease = job.lease;
+        let schedule = Schedule::from_job(job).inspect_err(|error| log::error!(job = lease.job; "{error}"));
+        Some((lease, schedule.ok()?))
+    };
+    let mut due = due.into_iter().filter_map(decode).peekable();
+    while due.peek().is_some() {
+        let (mut turn, mut bytes, mut receipts) = (TurnContext::new(Now::read()), 0, Vec::new());
+        while let Some((lease, schedule)) = due.next_if(|_| bytes <= server.hub.limits.max_queue / 8) {
+            let item = schedule.message.item();
+            bytes += escaped_len(&item.payload.to_str()) + item.headers.map_or(0, escaped_len);
+            let receipt = server.publish_scheduled(&schedule, lease, &mut turn);
+            receipts.push((lease, schedule, receipt));
+            writer.yield_if_needed(&mut turn).await;
+        }
+        writer.finish_turn(turn).await;
+
+        let (mut denied, mut full, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+        for (lease, schedule, receipt) in receipts {
+            let published = match receipt {
+                Ok(receipt) => receipt.await,
+                Err(error) => Err(error),
+            };
+            let Err(error) = published else { continue };
+            log_failure(&schedule, &error);
+            match error.code {
+                Code::TooMany => full.push(lease),
+                Code::Storage => failed.push(lease),
+                _ => denied.push(lease),
+            }
+        }
+
+        // If any of these fails, the leases expire.
+        let _ = consumer.ack(denied).await;
+        let _ = consumer.nack(full, RETRY_WHEN_FULL).await;
+        let _ = consumer.nack(failed, RETRY_AFTER_FAILURE).await;
+        rt::sleep(Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND)).await;
+    }
+}
+
+fn log_failure(schedule: &Schedule, error: &ProtocolError) {
+    let will_retry = matches!(error.code, Code::TooMany | Code::Storage);
+    log::warn!(
+        channel = schedule.channel(), from = schedule.value.from.as_str(), again = will_retry;
+        "cannot publish scheduled message: {error}"
+    );
+}

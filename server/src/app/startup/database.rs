@@ -1,0 +1,258 @@
+//! Opens the database at startup.
+//!
+//! A damaged or missing database is never replaced with an empty one, because a hub without access
+//! records is open to anonymous clients.
+
+use super::locate::locate;
+use crate::config::{Config, StoreConfig};
+use crate::files::data_dir::{has_own_database, restrict_permissions, Flag, Location, Marker, SQLITE_FILE};
+use crate::store::RetentionPolicy;
+use crate::upgrade;
+use anyhow::{anyhow, bail, Context};
+use hubbub_shared::run_file::RunFile;
+use hubbub_store::repository::has_acl;
+use hubbub_store::{PostgresUrl, Database, Error, ErrorKind, Postgres, Sqlite};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// How long to keep retrying while the database is unavailable or in use, either by this server's
+/// previous incarnation or by another server's migration.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+/// An in-memory database may use `--max-memory` divided by this value.
+const MEMORY_DIVISOR: usize = 2;
+
+pub struct OpenDatabase {
+    /// The write connection.
+    pub database: Box<dyn Database>,
+    /// The directory whose marker describes the database. `None` for an in-memory database.
+    pub marker_dir: Option<PathBuf>,
+    /// The path or URL to publish in the ready file.
+    pub description: Option<String>,
+}
+
+/// Opens the configured database and records it in the data directory. `running` lists the other
+/// servers on this machine.
+///
+/// # Errors
+///
+/// Fails with recovery instructions if the server would otherwise start without its previous data.
+pub fn open(config: &Config, data_dir: &Path, name: &str, running: &[RunFile]) -> anyhow::Result<OpenDatabase> {
+    let cluster: Vec<_> =
+        running.iter().filter(|peer| peer.cluster.eq_ignore_ascii_case(&config.cluster.name)).collect();
+    let location = check_location(config, data_dir)?;
+
+    let mut opened = match &config.store {
+        StoreConfig::Sqlite => {
+            let sqlite = locate(config, data_dir, &cluster)?;
+            check_location(config, &sqlite.directory)?;
+            restrict_permissions(&sqlite.directory)?;
+            let must_exist = sqlite.must_exist || has_own_database(&sqlite.directory)?;
+            let open = if must_exist { Sqlite::open_existing } else { Sqlite::open };
+            let database = retry(|| open(&sqlite.directory))
+                .map_err(|error| with_recovery_hint(error, &sqlite.directory, None))?;
+            let description = sqlite.directory.join(SQLITE_FILE).display().to_string();
+            let opened = prepare(Box::new(database), &sqlite.directory, None, description)?;
+            if !must_exist && config.database_dir.is_some() {
+                Marker::new(&sqlite.directory).set(Flag::ClusterKnown)?;
+            }
+            opened
+        }
+        StoreConfig::Postgres(address) => {
+            let was_postgres = matches!(location, Some(Location::Postgres(_)));
+            let open = || {
+                if was_postgres {
+                    Postgres::open_existing((**address).clone(), name)
+                } else {
+                    Postgres::open((**address).clone(), name)
+                }
+            };
+            let add_hint = |error| with_recovery_hint(error, data_dir, Some(address));
+            let mut database = retry(open).map_err(add_hint)?;
+            if let Some((file, had_acl)) = unused_file(config, data_dir, location)? {
+                upgrade::run(&mut database).map_err(add_hint)?;
+                if had_acl && !has_acl(&database).map_err(add_hint)? {
+                    bail!(
+                        "the accounts and rules in {} are not in PostgreSQL: run `hubbubd migrate --to` first",
+                        file.display()
+                    );
+                }
+                log::warn!("ignoring the messages and accounts in hubbub.db because of --store; move them with `hubbubd migrate`");
+            }
+            prepare(Box::new(database), data_dir, Some(address), address.to_string())?
+        }
+        StoreConfig::Memory | StoreConfig::MemoryCluster => {
+            if let Some((file, true)) = unused_file(config, data_dir, location)? {
+                bail!(
+                    "the hub in {} has accounts or rules, which --store memory would ignore; remove that option or choose a different --data-dir",
+                    file.display()
+                );
+            }
+            let mut database = Sqlite::in_memory(config.limits.max_memory / MEMORY_DIVISOR)?;
+            upgrade::run(&mut database)?;
+            let description = matches!(config.store, StoreConfig::Memory).then(|| config.store.to_string());
+            OpenDatabase { database: Box::new(database), marker_dir: None, description }
+        }
+    };
+
+    if let Some(db_dir) = &opened.marker_dir {
+        import_attachments(&mut *opened.database, data_dir);
+        if db_dir != data_dir {
+            import_attachments(&mut *opened.database, db_dir);
+        }
+    }
+
+    let is_postgres =
+        |database: &Option<String>| database.as_ref().is_some_and(|url| url.starts_with("postgres"));
+    for peer in cluster {
+        // Different URLs may refer to the same PostgreSQL database, so they are not compared.
+        let may_link = peer.ready.database == opened.description
+            && !matches!(config.store, StoreConfig::Memory)
+            || is_postgres(&peer.ready.database) && is_postgres(&opened.description);
+        if !may_link {
+            log::warn!(
+                server = peer.ready.name.as_str();
+                "not linking with a server in this cluster because it does not share this database; give both the same --store and, with --store memory, the same --cluster-secret-file"
+            );
+        }
+    }
+    Ok(opened)
+}
+
+/// Returns the database recorded for `directory`. Fails if that is PostgreSQL but `--store` is not.
+fn check_location(config: &Config, directory: &Path) -> anyhow::Result<Option<Location>> {
+    let marker = Marker::new(directory);
+    let location = marker.location().with_context(|| format!("cannot read {}", marker.path().display()))?;
+    if let (Some(Location::Postgres(address)), None) = (&location, config.store.postgres()) {
+        bail!(
+            "this server's data is in {address}: start it with --store, or copy the data back with `hubbubd migrate --from`, listing the data directories of all servers. To start without that data and its accounts, delete {}",
+            marker.path().display()
+        );
+    }
+    Ok(location)
+}
+
+/// Imports data from earlier versions, checks that no accounts were lost, and records the database
+/// in the marker of `db_dir`.
+fn prepare(
+    mut database: Box<dyn Database>,
+    db_dir: &Path,
+    postgres: Option<&PostgresUrl>,
+    description: String,
+) -> anyhow::Result<OpenDatabase> {
+    let (marker, add_hint) = (Marker::new(db_dir), |error| with_recovery_hint(error, db_dir, postgres));
+    let marker_context = || format!("cannot use {}", marker.path().display());
+    upgrade::run(&mut *database).map_err(add_hint)?;
+
+    let has_acl = has_acl(&*database).map_err(add_hint)?;
+    if !has_acl && marker.has(Flag::HasAcl).with_context(marker_context)? {
+        return Err(add_hint(Error::new(ErrorKind::Corrupt, "the database has lost its accounts and rules")));
+    }
+    let location = postgres.map_or(Location::Own, |address| Location::Postgres(address.to_string()));
+    marker.set_location(&location).with_context(marker_context)?;
+    if has_acl {
+        marker.set(Flag::HasAcl).with_context(marker_context)?;
+    }
+    Ok(OpenDatabase { database, marker_dir: Some(db_dir.to_owned()), description: Some(description) })
+}
+
+/// Imports attachments from an earlier version. Errors are only logged, so that a full disk does
+/// not prevent startup.
+fn import_attachments(database: &mut dyn Database, directory: &Path) {
+    match upgrade::import_files(database, directory) {
+        Ok(0) => {}
+        Ok(files) => {
+            log::info!(files = files, from:% = directory.join("files").display(); "imported attachments");
+        }
+        Err(error) => log::error!("{error:#}; the remaining attachments will be imported at the next start"),
+    }
+}
+
+/// Returns the SQLite file that the server would use without `--store`, if it exists, and whether it has accounts or rules.
+fn unused_file(
+    config: &Config,
+    data_dir: &Path,
+    location: Option<Location>,
+) -> anyhow::Result<Option<(PathBuf, bool)>> {
+    let db_dir = match (location, &config.database_dir) {
+        (Some(Location::Postgres(_)), _) => return Ok(None),
+        (Some(Location::Shared(directory)), _) => directory,
+        (None, Some(directory)) if !has_own_database(data_dir)? => directory.clone(),
+        _ => data_dir.to_owned(),
+    };
+    let db_dir = crate::files::data_dir::resolve(&db_dir)?;
+    let (marker, file) = (Marker::new(&db_dir), db_dir.join(SQLITE_FILE));
+    if let Some(Location::Postgres(_)) = marker.location()? {
+        return Ok(None);
+    }
+    if marker.has(Flag::HasAcl)? {
+        return Ok(Some((file, true)));
+    }
+    if !file.exists() || !has_own_database(&db_dir)? {
+        return Ok(None);
+    }
+    // Earlier versions wrote no marker.
+    let had_acl = upgrade::file_has_acl(&db_dir).map_err(|error| with_recovery_hint(error, &db_dir, None))?;
+    Ok(Some((file, had_acl)))
+}
+
+/// Persists the configured retention options. Limits that are not configured take their stored
+/// values.
+pub fn load_retention(database: &mut dyn Database, config: &mut Config) -> Result<RetentionPolicy, Error> {
+    let mut policy = RetentionPolicy::load(database, &config.retention_rules)?;
+    for (option, limit) in [
+        ("history-messages", &mut config.limits.history_messages),
+        ("history-bytes", &mut config.limits.history_bytes),
+        ("history-age", &mut config.limits.history_age_s),
+        ("history-disk-bytes", &mut config.limits.history_disk_bytes),
+        ("max-channels", &mut config.limits.max_channels),
+        ("max-job-bytes", &mut config.limits.max_job_bytes),
+        ("files", &mut config.web.max_attachment_bytes),
+    ] {
+        policy.resolve_limit(option, limit, config.explicit.contains(&option));
+    }
+    if matches!(config.store, StoreConfig::Memory) {
+        // Reserve the rest of the in-memory database for durable state.
+        let budget = &mut config.limits.history_disk_bytes;
+        *budget = (*budget).min(config.limits.max_memory / MEMORY_DIVISOR / 4);
+    }
+    // Not fatal: if the disk is full, the server must start in order to free space.
+    if let Err(error) = policy.save(database) {
+        log::warn!("cannot store the retention options: {error}");
+    }
+    Ok(policy)
+}
+
+/// Adds recovery instructions to an error from opening or loading the database. `store` is `None` for SQLite.
+pub fn with_recovery_hint(error: Error, data_dir: &Path, store: Option<&PostgresUrl>) -> anyhow::Error {
+    let (marker, file) = (Marker::new(data_dir), data_dir.join(SQLITE_FILE));
+    let (marker, file) = (marker.path().display(), file.display());
+    match (store, error.kind) {
+        (Some(store), ErrorKind::Corrupt) => anyhow!(
+            "cannot open {store}: {error}. Check --store, or restore a pg_dump backup into an empty database. To start an \
+             empty hub without accounts instead, use an empty database and delete {marker}"
+        ),
+        (Some(store), _) => anyhow!("cannot open {store}: {error}"),
+        (None, ErrorKind::Corrupt | ErrorKind::Other) => anyhow!(
+            "cannot open the database: {error}. To restore a backup, move {file}* to another directory and copy the backup \
+             to {file}. To start an empty hub without accounts instead, move those files, including the .lock file, and delete {marker}. To recover \
+             without a backup, see docs/guides/retention.md"
+        ),
+        (None, _) => anyhow!("cannot open the database: {error}"),
+    }
+}
+
+/// Calls `open` until it succeeds, fails permanently, or [`OPEN_TIMEOUT`] elapses.
+fn retry<T>(open: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
+    let (deadline, mut has_warned) = (Instant::now() + OPEN_TIMEOUT, false);
+    loop {
+        match open() {
+            Err(error) if matches!(error.kind, ErrorKind::Unavailable | ErrorKind::InUse) && Instant::now() < deadline => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    log::warn!("{error}; retrying for {} seconds", OPEN_TIMEOUT.as_secs());
+                }
+                std::thread::sleep(OPEN_TIMEOUT / 120);
+            }
+            opened => return opened,
+        }
+    }
+}

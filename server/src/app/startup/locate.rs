@@ -1,0 +1,78 @@
+//! Selects the SQLite file, ensuring that all servers of a local cluster share the same one.
+
+use crate::config::Config;
+use crate::files::data_dir::{has_own_database, resolve, Location, Marker, SQLITE_FILE};
+use crate::upgrade;
+use anyhow::{bail, Context};
+use hubbub_shared::run_file::RunFile;
+use std::path::{Path, PathBuf};
+
+/// The directory of an SQLite file.
+pub struct SqliteDir {
+    /// The canonical path.
+    pub directory: PathBuf,
+    /// Whether another server has created the file, so that it must exist.
+    pub must_exist: bool,
+}
+
+/// Locates the SQLite file. An empty, explicitly configured data directory is linked to the running
+/// cluster's database.
+///
+/// Must be called with the runtime directory locked. `cluster` lists the running servers of the
+/// same cluster.
+///
+/// # Errors
+/// Fails if starting would split the cluster across two databases or abandon data from an earlier
+/// version.
+pub fn locate(config: &Config, data_dir: &Path, cluster: &[&RunFile]) -> anyhow::Result<SqliteDir> {
+    let marker = Marker::new(data_dir);
+    let in_use = cluster.iter().find_map(|server| {
+        let file = Path::new(server.ready.database.as_deref()?);
+        Some((&server.ready.name, file.parent().filter(|_| file.is_absolute())?))
+    });
+
+    let (directory, must_exist) = match (&config.database_dir, marker.location()?, in_use) {
+        (Some(directory), ..) if resolve(directory)? != *directory => (resolve(directory)?, true),
+        (Some(directory), Some(Location::Shared(earlier)), _) if !has_own_database(directory)? => bail!(
+            "this server's data is in {}, but its cluster has no database in {}. Check --cluster, or delete {} to start without that data and its accounts",
+            earlier.display(),
+            directory.display(),
+            marker.path().display()
+        ),
+        (Some(directory), ..) => {
+            crate::files::create_private_dir(directory)?;
+            upgrade::adopt_default_directories(directory, data_dir)?;
+            if config.name.is_default {
+                upgrade::check_default_file(&config.data_dir.value, directory, data_dir)?;
+            }
+            (directory.clone(), false)
+        }
+        (None, Some(Location::Shared(directory)), _) => (resolve(&directory)?, true),
+        (None, None, Some((server, directory))) if !has_own_database(data_dir)? => {
+            log::info!(
+                server = server.as_str(), database:% = directory.join(SQLITE_FILE).display();
+                "data directory is empty; linking it to the running cluster's database"
+            );
+            marker.set_location(&Location::Shared(directory.to_owned()))?;
+            (directory.to_owned(), true)
+        }
+        _ => (data_dir.to_owned(), false),
+    };
+    let directory = directory.canonicalize().with_context(|| {
+        format!(
+            "the database {} is missing. Restore it, or delete {} to start without its data and accounts",
+            directory.join(SQLITE_FILE).display(),
+            marker.path().display()
+        )
+    })?;
+
+    match in_use {
+        Some((server, other)) if other != directory => bail!(
+            "the running server {server} in cluster {} uses the database in {other}, but this server would use the one in {own}. To merge them, stop all servers and run `hubbubd migrate --data-dir {other} {own}`. To run a separate hub, choose another --cluster",
+            config.cluster.name,
+            other = other.display(),
+            own = directory.display(),
+        ),
+        _ => Ok(SqliteDir { directory, must_exist }),
+    }
+}

@@ -1,0 +1,202 @@
+//! In-memory copy of the access control tables, indexed for authorization.
+//!
+//! Only committed changes are applied to it, through [`super::AccessControl`].
+
+use super::reserved_names::ReservedNames;
+use super::records::{Account, Ban, Changes, Token, Version};
+use super::rules;
+use hubbub_shared::protocol::access::{Access, Rule, Subject};
+use hubbub_shared::names::fold_case;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+/// The accounts, tokens, rules and bans of one [`Version`] of the database.
+#[derive(Debug, Default)]
+pub struct AclCache {
+    pub(super) version: Version,
+    /// The names of all accounts, including deleted ones, with the time of their last deletion.
+    pub(super) names: HashMap<String, Option<i64>>,
+    pub(super) reserved: ReservedNames,
+    accounts: BTreeMap<String, Account>,
+    tokens: BTreeMap<String, Token>,
+    /// The ids of the tokens that each account owns or has issued.
+    tokens_by_account: HashMap<String, BTreeSet<String>>,
+    tokens_by_expiry: BTreeSet<(i64, String)>,
+    /// The rules of each account and of `everyone`, in order of precedence.
+    pub(super) rules: HashMap<String, Vec<Rule>>,
+    bans: BTreeMap<String, Ban>,
+    pub(super) welcome: String,
+}
+
+/// A summary of one account's tokens, for quota checks.
+pub struct TokenUsage {
+    /// The number of tokens that are neither expired nor logged out.
+    pub usable: usize,
+    /// The memory used by all of the account's tokens, in bytes.
+    pub bytes: usize,
+    /// The ids of the expired and logged-out tokens on which no other token depends, oldest first.
+    pub prunable: Vec<String>,
+}
+
+impl AclCache {
+    /// Builds a cache from all rows of the database.
+    pub fn new(version: Version, rows: Changes) -> AclCache {
+        let mut cache = AclCache::default();
+        cache.apply(version, rows);
+        cache
+    }
+
+    /// Applies the changes that lead to `version`.
+    pub fn apply(&mut self, version: Version, changes: Changes) {
+        self.version = version;
+        for (name, deleted_ms) in changes.names {
+            self.reserved.insert(&name);
+            self.names.insert(name, deleted_ms);
+        }
+        for (name, account) in changes.accounts {
+            upsert_or_remove(&mut self.accounts, name, account);
+        }
+        for (id, token) in changes.tokens {
+            self.set_token(id, token);
+        }
+        for ((grantee, subject), access) in changes.rules {
+            rules::set(self.rules.entry(grantee).or_default(), subject, access);
+        }
+        for (target, ban) in changes.bans {
+            upsert_or_remove(&mut self.bans, target, ban);
+        }
+        if let Some(welcome) = changes.welcome {
+            self.welcome = welcome;
+        }
+    }
+
+    fn set_token(&mut self, id: String, token: Option<Token>) {
+        let accounts = |token: &Token| {
+            let issuer = token.issuer().account().map(|issuer| fold_case(&issuer.name).into());
+            issuer.into_iter().chain([fold_case(&token.account).into()]).collect::<Vec<String>>()
+        };
+        if let Some(old) = self.tokens.remove(&id) {
+            for account in accounts(&old) {
+                self.tokens_by_account.entry(account).or_default().remove(&id);
+            }
+            if let Some(at_ms) = old.expires_ms {
+                self.tokens_by_expiry.remove(&(at_ms, id.clone()));
+            }
+        }
+
+        let Some(token) = token else { return };
+        for account in accounts(&token) {
+            self.tokens_by_account.entry(account).or_default().insert(id.clone());
+        }
+        self.tokens_by_expiry.extend(token.expires_ms.map(|at_ms| (at_ms, id.clone())));
+        self.tokens.insert(id, token);
+    }
+
+    /// Returns the version of the database that the cache reflects.
+    pub fn version(&self) -> Version {
+        self.version
+    }
+
+    /// Returns the number of accounts, tokens, rules and bans.
+    pub fn row_count(&self) -> usize {
+        let rules: usize = self.rules.values().map(Vec::len).sum();
+        self.accounts.len() + self.tokens.len() + rules + self.bans.len()
+    }
+
+    /// Looks up an account by name, ignoring case.
+    pub fn account(&self, name: &str) -> Option<&Account> {
+        self.accounts.get(&*fold_case(name))
+    }
+
+    /// Iterates over all accounts, by name.
+    pub fn accounts(&self) -> impl Iterator<Item = &Account> {
+        self.accounts.values()
+    }
+
+    /// Returns whether an account has this name, or once had it.
+    pub fn was_account(&self, name: &str) -> bool {
+        self.names.contains_key(&*fold_case(name))
+    }
+
+    /// Returns when an account of this name was last deleted, in milliseconds since the Unix epoch.
+    pub fn deleted_ms(&self, name: &str) -> Option<i64> {
+        *self.names.get(&*fold_case(name))?
+    }
+
+    /// Looks up a token by id.
+    pub fn token(&self, id: &str) -> Option<&Token> {
+        self.tokens.get(id)
+    }
+
+    /// Iterates over all tokens, by id.
+    pub fn tokens(&self) -> impl Iterator<Item = (&str, &Token)> {
+        self.tokens.iter().map(|(id, token)| (id.as_str(), token))
+    }
+
+    /// Iterates over the tokens that an account owns or has issued, by id.
+    pub fn related_tokens(&self, account: &str) -> impl Iterator<Item = (&str, &Token)> + Clone {
+        let ids = self.tokens_by_account.get(&*fold_case(account)).into_iter().flatten();
+        ids.map(|id| (id.as_str(), &self.tokens[id]))
+    }
+
+    /// Summarizes the tokens of an account, for its quotas.
+    pub fn token_usage(&self, account: &str, now_ms: i64) -> TokenUsage {
+        let related = self.related_tokens(account);
+        let owned = related.clone().filter(|(_, token)| token.account.eq_ignore_ascii_case(account));
+        let (usable, mut inactive): (Vec<_>, Vec<_>) = owned
+            .partition(|(_, token)| !token.logged_out && token.expires_ms.is_none_or(|at_ms| at_ms > now_ms));
+        let bytes = usable.iter().chain(&inactive).map(|(_, token)| token.bytes()).sum();
+
+        let issuers: HashSet<_> =
+            related.filter_map(|(_, token)| token.issued_by.as_ref()?.token()).collect();
+        inactive.retain(|(id, _)| !issuers.contains(id));
+        inactive.sort_by_key(|(_, token)| token.created_ms);
+        let prunable = inactive.into_iter().map(|(id, _)| id.to_owned()).collect();
+        TokenUsage { usable: usable.len(), bytes, prunable }
+    }
+
+    /// Returns when the next token expires after `now_ms`, in milliseconds since the Unix epoch.
+    pub fn next_expiry(&self, now_ms: i64) -> Option<i64> {
+        self.tokens_by_expiry.range((now_ms + 1, String::new())..).next().map(|(at_ms, _)| *at_ms)
+    }
+
+    /// Returns the rules of an account or of `everyone`, in order of precedence.
+    pub fn rules_of(&self, grantee: &str) -> &[Rule] {
+        self.rules.get(&*fold_case(grantee)).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Looks up the rule for exactly this subject.
+    pub fn rule(&self, grantee: &str, subject: &Subject) -> Option<Access> {
+        self.rules_of(grantee).iter().find(|rule| rule.subject == *subject).map(|rule| rule.access)
+    }
+
+    /// Looks up the ban of an account or an address. The ban may have expired.
+    pub fn ban(&self, target: &str) -> Option<&Ban> {
+        self.bans.get(&*fold_case(target))
+    }
+
+    /// Iterates over all bans, by account name or address.
+    pub fn bans(&self) -> impl Iterator<Item = (&str, &Ban)> {
+        self.bans.iter().map(|(target, ban)| (target.as_str(), ban))
+    }
+
+    /// Adds the deletion of an account, its rules and its ban to `changes`. The name remains
+    /// reserved.
+    ///
+    /// Call [`AclCache::revoke_orphans`] to delete the account's tokens as well.
+    pub fn delete_account(&self, name: &str, now_ms: i64, changes: &mut Changes) {
+        let key: String = fold_case(name).into();
+        changes
+            .rules
+            .extend(self.rules_of(name).iter().map(|rule| ((key.clone(), rule.subject.clone()), None)));
+        changes.bans.extend(self.ban(name).map(|_| (key.clone(), None)));
+        changes.names.insert(key.clone(), Some(now_ms));
+        changes.accounts.insert(key, None);
+    }
+}
+
+fn upsert_or_remove<T>(rows: &mut BTreeMap<String, T>, key: String, row: Option<T>) {
+    match row {
+        Some(row) => rows.insert(key, row),
+        None => rows.remove(&key),
+    };
+}

@@ -1,0 +1,181 @@
+//! Accounts, tokens and bans, and the [`Changes`] that a transaction makes to them and to the
+//! rules.
+
+use hubbub_hub::{AccountId, Credential, Principal};
+use hubbub_shared::protocol::access::{Access, Rule, Subject};
+use serde::Deserialize;
+use std::collections::BTreeMap;
+
+/// The grantee of rules that apply to all clients, including anonymous ones. No account can have
+/// this name.
+pub const EVERYONE: &str = "everyone";
+
+/// The role of an account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// Has only the permissions that rules grant.
+    User,
+    /// Has all permissions.
+    Admin,
+}
+
+impl Role {
+    /// Returns the role's name as used in commands, replies and the database.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Role::User => "user",
+            Role::Admin => "admin",
+        }
+    }
+}
+
+/// A stored account.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Account {
+    /// The name in its original case.
+    pub name: String,
+    pub role: Role,
+    /// The Argon2id hash of the password, if one is set.
+    pub password: Option<String>,
+    /// See [`AccountId::serial`].
+    #[serde(default)]
+    pub serial: u64,
+    /// 0 for the first password, and a random number for each later one.
+    #[serde(default)]
+    pub password_version: u64,
+    /// When an earlier account with this name was deleted, in milliseconds since the Unix epoch.
+    /// Client certificates issued before then are rejected.
+    pub name_reused_ms: Option<i64>,
+    /// The creation time in milliseconds since the Unix epoch, or 0 if unknown.
+    #[serde(default)]
+    pub created_ms: i64,
+}
+
+impl Account {
+    pub fn id(&self) -> AccountId {
+        AccountId { name: self.name.as_str().into(), serial: self.serial }
+    }
+
+    /// Returns the principal that the current password authenticates.
+    pub fn password_principal(&self) -> Principal {
+        Principal::Account(self.id(), Credential::Password(self.password_version))
+    }
+
+    /// Sets the password hash, which revokes the previous password.
+    pub fn set_password(&mut self, hash: String) {
+        if self.password.replace(hash).is_some() {
+            self.password_version = fastrand::u64(1..);
+        }
+    }
+}
+
+/// A stored token.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Token {
+    /// The account's name in its original case.
+    pub account: String,
+    /// The SHA-256 hash of the secret, in hexadecimal.
+    pub hash: String,
+    /// A description that is shown in token lists.
+    pub label: String,
+    /// The expiry time, in milliseconds since the Unix epoch.
+    pub expires_ms: Option<i64>,
+    /// The rules that restrict the token to a subset of its account's permissions, if any.
+    #[serde(rename = "can")] pub restrictions: Option<Vec<Rule>>,
+    /// The [`AccountId::serial`] of the account.
+    #[serde(default)]
+    pub serial: u64,
+    /// The principal that created the token. `None` for tokens that predate this field.
+    #[serde(default)]
+    pub issued_by: Option<Principal>,
+    /// Whether this is a login session that has ended. The token no longer authenticates, but its
+    /// schedules, and the tokens that it created for other accounts, remain valid until the
+    /// password changes.
+    #[serde(default)]
+    pub logged_out: bool,
+    /// The creation time, in milliseconds since the Unix epoch.
+    #[serde(default)]
+    pub created_ms: i64,
+}
+
+impl Token {
+    fn account_id(&self) -> AccountId {
+        AccountId { name: self.account.as_str().into(), serial: self.serial }
+    }
+
+    /// Returns the principal that this token, stored under `id`, authenticates.
+    pub fn principal(&self, id: &str) -> Principal {
+        Principal::Account(self.account_id(), Credential::Token(id.into()))
+    }
+
+    /// Returns the principal that created the token. Defaults to the account's first password if
+    /// none was recorded.
+    pub fn issuer(&self) -> Principal {
+        let password = || Principal::Account(self.account_id(), Credential::Password(0));
+        self.issued_by.clone().unwrap_or_else(password)
+    }
+
+    /// Estimates the token's size in memory, in bytes.
+    pub fn bytes(&self) -> usize {
+        let rules = self.restrictions.iter().flatten().map(|rule| size_of::<Rule>() + rule.subject.pattern.len());
+        size_of::<Token>() + self.hash.len() + self.label.len() + rules.sum::<usize>()
+    }
+
+    /// Returns `true` if the token is a login session: unrestricted, and obtained with its own
+    /// account's password.
+    pub fn is_session(&self) -> bool {
+        self.restrictions.is_none()
+            && matches!(self.issuer(), Principal::Account(id, Credential::Password(_)) if id == self.account_id())
+    }
+}
+
+/// The ban of an account or an address.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+pub struct Ban {
+    /// The expiry time in milliseconds since the Unix epoch, or `None` if the ban is indefinite.
+    pub until_ms: Option<i64>,
+    /// The reason, which is shown to banned clients.
+    pub reason: String,
+}
+
+/// A position in the database's log of ACL changes. The default value represents an empty log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Version {
+    /// The number of changes so far.
+    pub number: i64,
+    /// A random value that distinguishes versions with the same number, which occur after a backup
+    /// is restored.
+    pub nonce: i64,
+}
+
+/// Rows to insert or replace, by key. `None` deletes a row. Names in keys are case-folded.
+#[derive(Debug, Clone, Default)]
+pub struct Changes {
+    /// Names to reserve, with the time at which their account was last deleted, in milliseconds since the Unix epoch.
+    pub names: BTreeMap<String, Option<i64>>,
+    /// Accounts, by name.
+    pub accounts: BTreeMap<String, Option<Account>>,
+    /// Tokens, by id.
+    pub tokens: BTreeMap<String, Option<Token>>,
+    /// Rules, by the name of their account or [`EVERYONE`], and their subject.
+    pub rules: BTreeMap<(String, Subject), Option<Access>>,
+    /// Bans, by account name or address.
+    pub bans: BTreeMap<String, Option<Ban>>,
+    /// The new welcome message of the hub.
+    pub welcome: Option<String>,
+}
+
+impl Changes {
+    /// Returns whether an account, a rule or a ban changes.
+    pub fn has_acl(&self) -> bool {
+        !(self.names.is_empty() && self.accounts.is_empty() && self.rules.is_empty() && self.bans.is_empty())
+    }
+
+    /// Returns whether a token is deleted or logged out.
+    pub fn revokes_token(&self) -> bool {
+        self.tokens.values().any(|token| token.as_ref().is_none_or(|token| token.logged_out))
+    }
+}

@@ -1,0 +1,195 @@
+//! ACL rule evaluation.
+//!
+//! The first matching rule wins. An account's rules precede those for `everyone`, and within each
+//! list more specific rules come first.
+
+use hubbub_shared::protocol::access::{Access, Permission, Rule, Subject};
+use std::collections::HashSet;
+
+/// Maximum number of candidates that [`widest_allowed`] evaluates. Each costs a pass over all
+/// rules.
+const MAX_SUGGESTIONS: usize = 8;
+
+fn has_wildcard(subject: &Subject) -> bool {
+    subject.pattern.contains(['*', '>'])
+}
+
+/// Returns the sort key that puts more specific rules first.
+fn precedence(subject: &Subject) -> impl Ord + '_ {
+    (subject.sort_key(), subject)
+}
+
+/// Sorts the rules of one account by precedence.
+pub fn sort(rules: &mut [Rule]) {
+    rules.sort_by(|a, b| precedence(&a.subject).cmp(&precedence(&b.subject)));
+}
+
+/// Inserts or replaces a rule in a sorted list, or removes it if `access` is `None`.
+pub fn set(rules: &mut Vec<Rule>, subject: Subject, access: Option<Access>) {
+    let found = rules.binary_search_by(|rule| precedence(&rule.subject).cmp(&precedence(&subject)));
+    match (found, access) {
+        (Ok(index), Some(access)) => rules[index].access = access,
+        (Ok(index), None) => drop(rules.remove(index)),
+        (Err(index), Some(access)) => rules.insert(index, Rule { access, subject }),
+        (Err(_), None) => {}
+    }
+}
+
+/// Returns the rule that grants `permission` on `subject` or, as the error, the rule that denies
+/// it, if any.
+///
+/// A pattern must be allowed in its entirety, because a subscriber to `team.>` could not detect
+/// that some channels are omitted.
+pub fn evaluate<'a>(
+    rules: impl Iterator<Item = &'a Rule>,
+    permission: Permission,
+    subject: &Subject,
+) -> Result<&'a Rule, Option<&'a Rule>> {
+    // Only a wildcard covers a subject other than itself, so only wildcards need a scan.
+    let (mut allowed, mut wildcards) = (HashSet::new(), Vec::new());
+    for rule in rules.filter(|rule| rule.subject.overlaps(subject)) {
+        let grants = rule.access.grants(permission);
+        if rule.subject.covers(subject) {
+            return if grants { Ok(rule) } else { Err(Some(rule)) };
+        }
+        if grants {
+            if allowed.insert(&rule.subject) && has_wildcard(&rule.subject) {
+                wildcards.push(&rule.subject);
+            }
+        } else if !allowed.contains(&rule.subject)
+            && !wildcards.iter().any(|earlier| earlier.covers(&rule.subject))
+        {
+            return Err(Some(rule));
+        }
+    }
+    Err(None)
+}
+
+/// Returns `true` if a rule grants `permission` on part of `subject` before another rule denies all
+/// of it.
+pub fn grants_subset<'a>(rules: impl Iterator<Item = &'a Rule>, permission: Permission, subject: &Subject) -> bool {
+    rules
+        .filter(|rule| rule.subject.kind == subject.kind && rule.subject.overlaps(subject))
+        .find(|rule| rule.access.grants(permission) || rule.subject.covers(subject))
+        .is_some_and(|rule| rule.access.grants(permission))
+}
+
+/// Returns the widest allowed subset of `subject`, as a suggestion for error messages.
+pub fn widest_allowed<'a>(
+    rules: impl Iterator<Item = &'a Rule> + Clone,
+    permission: Permission,
+    subject: &Subject,
+) -> Option<Subject> {
+    if !has_wildcard(subject) {
+        return None;
+    }
+
+    let to_subject = |pattern: String| Subject { pattern: pattern.into(), kind: subject.kind };
+    // The denied channels may all be at deeper levels, so also try `*` and `*.*` in place of `>`.
+    let shallower = subject.pattern.strip_suffix('>').map(|prefix| [format!("{prefix}*.*"), format!("{prefix}*")]);
+    let granted = rules.clone().filter(|rule| rule.access.grants(permission) && subject.covers(&rule.subject));
+    let mut candidates: Vec<Subject> = granted.map(|rule| rule.subject.clone()).collect();
+    candidates.extend(shallower.into_iter().flatten().map(to_subject));
+    candidates.retain(|candidate| candidate.kind == subject.kind);
+    candidates.sort_by_cached_key(|candidate| std::cmp::Reverse(candidate.sort_key()));
+
+    candidates.into_iter().take(MAX_SUGGESTIONS).find(|candidate| evaluate(rules.clone(), permission, candidate).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use hubbub_shared::protocol::access::SubjectKind;
+    use hubbub_shared::names::Pattern;
+    use proptest::prelude::*;
+
+    /// Parses an account's rules and those for `everyone`, in order of precedence.
+    fn rules(own: &str, everyone: &str) -> Vec<Rule> {
+        let parse = |texts: &str| {
+            let mut rules: Vec<Rule> =
+                texts.split_whitespace().map(|text| text.parse().expect(text)).collect();
+            sort(&mut rules);
+            rules
+        };
+        [parse(own), parse(everyone)].concat()
+    }
+
+    fn verdict(rules: &[Rule], permission: Permission, subject: &str) -> String {
+        match evaluate(rules.iter(), permission, &subject.parse().expect(subject)) {
+            Ok(rule) => format!("yes {rule}"),
+            Err(Some(rule)) => format!("no {rule}"),
+            Err(None) => "no".to_owned(),
+        }
+    }
+
+    #[test]
+    fn account_rules_and_specific_rules_take_precedence() {
+        let rules =
+            rules("read=team.> read-write=team.private.ann", "read=> none=team.private.> read-write=lobby");
+        for (permission, subject, expected) in [
+            (Permission::Read, "team.private.x", "yes read=team.>"),
+            (Permission::Write, "team.private.ann", "yes read-write=team.private.ann"),
+            (Permission::Write, "team.x", "no read=team.>"),
+            (Permission::Write, "lobby", "yes read-write=lobby"),
+            (Permission::Read, "service:deploy", "yes read=>"),
+            (Permission::Read, "$sys.>", "no"),
+        ] {
+            assert_eq!(verdict(&rules, permission, subject), expected, "{permission} {subject}");
+        }
+    }
+
+    #[test]
+    fn set_preserves_sort_order() {
+        let mut inserted = Vec::new();
+        let all = rules("read=team.> none=> write=team.x read=*.x read=service:>", "");
+        for rule in all.iter().rev().chain(&all) {
+            set(&mut inserted, rule.subject.clone(), Some(rule.access));
+        }
+        assert_eq!(inserted, all);
+        set(&mut inserted, all[0].subject.clone(), None);
+        set(&mut inserted, all[0].subject.clone(), None);
+        assert_eq!(inserted, all[1..]);
+    }
+
+    #[test]
+    fn partly_denied_pattern_is_denied() {
+        let rules = rules("", "read=> none=team.private.> read=team.private.open");
+        assert_eq!(verdict(&rules, Permission::Read, ">"), "no none=team.private.>");
+        assert_eq!(verdict(&rules, Permission::Read, "team.*"), "yes read=>");
+        assert_eq!(verdict(&rules, Permission::Read, "team.private.open"), "yes read=team.private.open");
+        let suggest = |subject: &str| {
+            let candidate = widest_allowed(rules.iter(), Permission::Read, &subject.parse().expect(subject));
+            candidate.map(|candidate| candidate.to_string())
+        };
+        assert_eq!(suggest(">").as_deref(), Some("*.*"));
+        assert_eq!(suggest("team.private.*").as_deref(), Some("team.private.open"));
+        assert_eq!(suggest("team.private.x"), None);
+    }
+
+    const PATTERN: &str = "(a|b|\\*)(\\.(a|b|\\*)){0,2}(\\.>)?|>";
+
+    proptest! {
+        /// Read access to a pattern implies read access to every channel that it matches.
+        #[test]
+        fn readable_pattern_implies_readable_channels(
+            own in prop::collection::vec((any::<bool>(), PATTERN), 0..4),
+            everyone in prop::collection::vec((any::<bool>(), PATTERN), 0..4),
+            requested in PATTERN,
+            channel in "(a|b|c)(\\.(a|b|c)){0,3}",
+        ) {
+            let texts = |rules: Vec<(bool, String)>| {
+                let access = |grants| if grants { "read" } else { "none" };
+                rules.into_iter().map(|(grants, pattern)| format!("{}={pattern}", access(grants))).collect::<Vec<_>>().join(" ")
+            };
+            let rules = rules(&texts(own), &texts(everyone));
+            let pattern = Pattern::parse(&requested).expect("valid pattern");
+            let can_read = |text: &str| {
+                evaluate(rules.iter(), Permission::Read, &Subject::new(SubjectKind::Channel, text).expect(text)).is_ok()
+            };
+            prop_assert!(!pattern.matches(&channel) || !can_read(&requested) || can_read(&channel));
+            // A filtered subscription is accepted if its pattern matches any readable channel.
+            let subject = Subject::new(SubjectKind::Channel, &requested).expect("valid pattern");
+            prop_assert!(!pattern.matches(&channel) || !can_read(&channel) || grants_subset(rules.iter(), Permission::Read, &subject));
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Generation and hashing of secrets.
+//!
+//! Passwords are stored as Argon2id hashes, which take about 30 ms to verify. Tokens are random, so
+//! SHA-256 is sufficient for them.
+
+use argon2::password_hash::{PasswordHasher, PasswordVerifier};
+use argon2::Argon2;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use sha2::{Digest, Sha256};
+
+/// Length of a token after the `tk_` prefix, in characters.
+const SECRET_LEN: usize = 29;
+/// Length of the hash prefix that serves as a token's id, in characters.
+const ID_LEN: usize = 12;
+const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+
+/// Generates a token: `tk_` followed by 29 random characters (145 bits).
+pub fn new_token() -> Result<String, ProtocolError> {
+    Ok(format!("tk_{}", random_secret()?))
+}
+
+/// Generates 29 cryptographically random characters.
+pub fn random_secret() -> Result<String, ProtocolError> {
+    let mut random = [0u8; SECRET_LEN];
+    getrandom::fill(&mut random).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
+    Ok(random.iter().map(|byte| ALPHABET[usize::from(byte % 32)] as char).collect())
+}
+
+/// Returns the SHA-256 hash of a token, in hexadecimal.
+pub fn hash_token(token: &str) -> String {
+    Sha256::digest(token).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Derives an identifier of 32 hexadecimal digits from several strings, by truncated SHA-256.
+pub fn digest(parts: &[&str]) -> String {
+    let hash = parts.iter().fold(Sha256::new(), |hash, part| hash.chain_update(part).chain_update([0xff]));
+    format!("{:032x}", hash.finalize().iter().fold(0, |id: u128, byte| id << 8 | u128::from(*byte)))
+}
+
+/// Returns the id of the token with this hash.
+pub fn token_id(hash: &str) -> &str {
+    &hash[..ID_LEN.min(hash.len())]
+}
+
+/// Returns the id and the hash of a token.
+pub fn token_id_and_hash(token: &str) -> (String, String) {
+    let hash = hash_token(token);
+    (token_id(&hash).to_owned(), hash)
+}
+
+/// Compares hashes in constant time.
+pub fn constant_time_eq(left: &str, right: &str) -> bool {
+    let difference =
+        left.bytes().zip(right.bytes()).fold(left.len() ^ right.len(), |sum, (a, b)| sum | usize::from(a ^ b));
+    std::hint::black_box(difference) == 0
+}
+
+/// Hashes a password with Argon2id. This is slow, so call it off the executor thread.
+pub fn hash_password(password: &str) -> Result<String, ProtocolError> {
+    let hash = Argon2::default().hash_password(password.as_bytes());
+    hash.map(|hash| hash.to_string()).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))
+}
+
+/// Returns `true` if `password` matches `hash`.
+///
+/// Takes the same time if `hash` is `None`, so that timing does not reveal which accounts exist.
+pub fn verify_password(password: &str, hash: Option<&str>) -> bool {
+    /// A well-formed hash that no known password matches.
+    const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$YWFhYWFhYWFhYWFhYWFhYQ$\
+                          AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA";
+    let hash = hash.unwrap_or(DUMMY_HASH);
+    let parsed = argon2::PasswordHash::new(hash);
+    parsed.is_ok_and(|parsed| Argon2::default().verify_password(password.as_bytes(), &parsed).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_unique_and_identified_by_hash() {
+        let (token, other) = (new_token().expect("random token"), new_token().expect("random token"));
+        assert!(token.starts_with("tk_") && token.len() == 32 && token != other);
+        let hash = hash_token(&token);
+        assert!(constant_time_eq(&hash, &hash_token(&token)) && !constant_time_eq(&hash, &hash_token(&other)));
+        assert_eq!(token_id(&hash).len(), 12);
+    }
+
+    #[test]
+    fn only_correct_password_matches() {
+        let hash = hash_password("horse battery").expect("hashing succeeds");
+        assert!(hash.starts_with("$argon2id$") && !hash.contains("horse"));
+        assert!(verify_password("horse battery", Some(&hash)) && !verify_password("horse", Some(&hash)));
+        assert!(!verify_password("", None) && !verify_password("horse", Some("damaged")));
+    }
+}

@@ -1,0 +1,243 @@
+//! Load balancing by redirecting new clients, and the clients of a draining server.
+//!
+//! Connected clients are otherwise never moved, so load evens out only through churn. The balancer
+//! performs no I/O: its inputs are the gossiped load reports and its own recent decisions.
+//!
+//! A server's own load is exact, but its peers' loads are stale. When clients arrive faster than
+//! reports, every server overestimates its share and redirects some clients needlessly, at most
+//! once each.
+
+use super::membership::member::Load;
+use std::cmp::Ordering;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use uuid::Uuid;
+
+/// The maximum number of addresses in a redirect: the best server and two fallbacks.
+pub const MAX_TARGETS: usize = 3;
+
+/// How far a server must exceed its fair share before it redirects clients, in thousandths.
+///
+/// A smaller margin would react to differences that stale reports cannot resolve; a larger one
+/// would tolerate a noticeable imbalance.
+const MARGIN_PER_MILLE: f64 = 200.0;
+/// The minimum margin, in clients. Spreading only a handful of clients has no benefit.
+const MIN_MARGIN: f64 = 8.0;
+/// The weight of one saturated core, as a fraction of the mean client count.
+///
+/// At 0.5, a difference of 40% of a core equals the margin. Servers under equal load fluctuate by
+/// less.
+const CPU_WEIGHT: f64 = 0.5;
+/// The weight of full outboxes, as a fraction of the mean client count.
+///
+/// Lower than [`CPU_WEIGHT`], because a backlog is often due to a slow consumer that would be as
+/// slow on any server.
+const QUEUE_WEIGHT: f64 = 0.25;
+/// The queued bytes at which [`QUEUE_WEIGHT`] applies in full: eight outboxes at the default limit
+/// of 8 MiB.
+const FULL_QUEUE_BYTES: f64 = (64 << 20) as f64;
+
+/// A peer's client address and latest load report.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct PeerLoad {
+    /// The run ID.
+    pub id: Uuid,
+    /// The address that clients connect to.
+    pub addr: SocketAddr,
+    pub load: Load,
+}
+
+/// The balancer's decision for a new client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Placement {
+    /// Serve the client on this server.
+    Local,
+    /// Redirect the client to one of these addresses, best first.
+    Redirect(Vec<String>),
+}
+
+/// Chooses the server for a client, accounting for redirects that load reports do not reflect yet.
+#[derive(Debug)]
+pub struct Balancer {
+    own_id: Uuid,
+    /// Whether clients are being redirected. For hysteresis, this is set above the fair share plus
+    /// the margin and cleared below the fair share plus half the margin.
+    is_redirecting: bool,
+    redirects: HashMap<Uuid, RedirectCount>,
+}
+
+/// The number of clients redirected to a server since its load report `report_seq`.
+#[derive(Debug, Clone, Copy)]
+struct RedirectCount {
+    report_seq: u32,
+    clients: u32,
+}
+
+/// A server that can accept a client.
+#[derive(Debug, Clone, Copy)]
+struct Candidate {
+    id: Uuid,
+    addr: SocketAddr,
+    report_seq: u32,
+    score: f64,
+}
+
+impl Balancer {
+    /// Creates a balancer for the server with the run ID `own_id`.
+    pub fn new(own_id: Uuid) -> Self {
+        Balancer { own_id, is_redirecting: false, redirects: HashMap::new() }
+    }
+
+    /// Places one new client that supports redirects, and records the decision.
+    ///
+    /// `own` is this server's current load, with or without the new client. `peers` are the live
+    /// servers.
+    pub fn place(&mut self, own: &Load, peers: &[PeerLoad]) -> Placement {
+        self.prune_redirects(peers);
+        let scores = self.score_servers(own, peers);
+        let targets = if own.draining || is_full(own, own.clients) {
+            // The client would be rejected here, so any other server is better.
+            scores.candidates
+        } else {
+            self.is_redirecting = if self.is_redirecting {
+                scores.own_score >= scores.fair_share + scores.margin / 2.0
+            } else {
+                scores.own_score > scores.fair_share + scores.margin
+            };
+            if self.is_redirecting {
+                // Even with one more client, a target must exceed neither the mean nor this server's score.
+                let max_score = scores.mean.max(1.0).min(scores.own_score);
+                scores.candidates.into_iter().filter(|c| c.score + 1.0 <= max_score).collect()
+            } else {
+                Vec::new()
+            }
+        };
+        match self.choose(targets) {
+            targets if targets.is_empty() => Placement::Local,
+            targets => Placement::Redirect(targets),
+        }
+    }
+
+    /// Returns the redirect targets for one client of a draining server, least loaded first.
+    ///
+    /// Servers that have not reported their load come last. Each call counts one client toward the
+    /// first target, so repeated calls fill the emptiest server and then rotate among equal ones.
+    pub fn drain_targets(&mut self, peers: &[PeerLoad]) -> Vec<String> {
+        self.prune_redirects(peers);
+        let draining = Load { draining: true, ..Load::default() };
+        let scores = self.score_servers(&draining, peers);
+        let mut targets = self.choose(scores.candidates);
+        // A server without a report is new and probably has capacity, so it beats having no target.
+        let unreported = peers.iter().filter(|candidate| is_unreported(&candidate.load) && is_reachable(candidate));
+        targets.extend(unreported.map(|candidate| candidate.addr.to_string()));
+        targets.truncate(MAX_TARGETS);
+        targets
+    }
+
+    /// Returns the addresses of the best candidates, and counts one client toward the first.
+    fn choose(&mut self, mut candidates: Vec<Candidate>) -> Vec<String> {
+        // Break ties differently on each server, so that they do not all choose the same target.
+        let own = self.own_id.as_u128();
+        candidates.sort_by(|a, b| {
+            let by_score = a.score.partial_cmp(&b.score).unwrap_or(Ordering::Equal);
+            by_score.then_with(|| (a.id.as_u128() ^ own).cmp(&(b.id.as_u128() ^ own)))
+        });
+        if let Some(best) = candidates.first() {
+            let redirects = self.redirects.entry(best.id).or_insert(RedirectCount { report_seq: best.report_seq, clients: 0 });
+            if redirects.report_seq != best.report_seq {
+                *redirects = RedirectCount { report_seq: best.report_seq, clients: 0 };
+            }
+            redirects.clients = redirects.clients.saturating_add(1);
+        }
+        candidates.iter().take(MAX_TARGETS).map(|candidate| candidate.addr.to_string()).collect()
+    }
+
+    /// Scores this server and all eligible peers. A score is the client count plus a penalty for
+    /// CPU usage and queued bytes.
+    fn score_servers(&self, own: &Load, peers: &[PeerLoad]) -> Scores {
+        let eligible: Vec<(&PeerLoad, u32)> = peers
+            .iter()
+            .map(|candidate| (candidate, self.estimated_clients(candidate)))
+            .filter(|(candidate, clients)| is_target(candidate, *clients))
+            .collect();
+
+        // A draining server does not count toward the fair share.
+        let own_counts = u32::from(!own.draining);
+        let servers = f64::from(own_counts) + eligible.len() as f64;
+        let clients: f64 = eligible.iter().map(|(_, clients)| f64::from(*clients)).sum();
+        let mean_clients = (clients + f64::from(own.clients * own_counts)) / servers.max(1.0);
+
+        let score = |load: &Load, clients: u32| f64::from(clients) + mean_clients * utilization_penalty(load);
+        let candidates: Vec<Candidate> = eligible
+            .into_iter()
+            .map(|(PeerLoad { id, addr, load }, clients)| Candidate {
+                id: *id,
+                addr: *addr,
+                report_seq: load.seq,
+                score: score(load, clients),
+            })
+            .collect();
+
+        let own_score = score(own, own.clients);
+        let total_score: f64 = candidates.iter().map(|candidate| candidate.score).sum();
+        let mean = (total_score + own_score * f64::from(own_counts)) / servers.max(1.0);
+        let margin = (mean_clients * MARGIN_PER_MILLE / 1000.0).max(MIN_MARGIN);
+        let lowest = candidates.iter().map(|candidate| candidate.score).fold(f64::INFINITY, f64::min);
+        Scores { own_score, mean, fair_share: mean.min(lowest + margin), margin, candidates }
+    }
+
+    /// Returns a peer's reported client count plus the clients redirected to it since that report.
+    fn estimated_clients(&self, candidate: &PeerLoad) -> u32 {
+        let redirects = self.redirects.get(&candidate.id).filter(|redirects| redirects.report_seq == candidate.load.seq);
+        candidate.load.clients.saturating_add(redirects.map_or(0, |redirects| redirects.clients))
+    }
+
+    /// Drops the redirect counts of departed servers once there are more entries than peers.
+    fn prune_redirects(&mut self, peers: &[PeerLoad]) {
+        if self.redirects.len() > peers.len() {
+            self.redirects.retain(|id, _| peers.iter().any(|candidate| candidate.id == *id));
+        }
+    }
+}
+
+/// The scores of this server and of the peers that can accept a client.
+struct Scores {
+    own_score: f64,
+    mean: f64,
+    /// The mean score, capped at the lowest score plus the margin. Without the cap, a new server
+    /// could stay empty next to many that are just above the mean.
+    fair_share: f64,
+    margin: f64,
+    candidates: Vec<Candidate>,
+}
+
+/// Returns the score penalty for CPU usage and queued bytes, as a fraction of the mean client count
+/// (0 to 0.75).
+fn utilization_penalty(load: &Load) -> f64 {
+    // Capped at one core: one saturated thread is already too much.
+    let cpu = f64::from(load.cpu.min(1000)) / 1000.0;
+    let queues = (load.queued as f64 / FULL_QUEUE_BYTES).min(1.0);
+    CPU_WEIGHT * cpu + QUEUE_WEIGHT * queues
+}
+
+fn is_full(load: &Load, clients: u32) -> bool {
+    clients >= load.max_clients
+}
+
+/// Returns `true` if `load` is the placeholder for a server that has not reported yet.
+fn is_unreported(load: &Load) -> bool {
+    load.seq == 0 && load.max_clients == 0 && !load.draining
+}
+
+/// Returns `true` if clients may be redirected to `candidate`. A server without a report counts as
+/// full.
+fn is_target(candidate: &PeerLoad, clients: u32) -> bool {
+    is_reachable(candidate) && !candidate.load.draining && !is_full(&candidate.load, clients)
+}
+
+fn is_reachable(candidate: &PeerLoad) -> bool {
+    !candidate.addr.ip().is_unspecified() && candidate.addr.port() != 0
+}
+
+#[cfg(test)]
+mod tests;

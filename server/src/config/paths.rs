@@ -1,0 +1,150 @@
+//! Options for the server's name, data directory, pid file and runtime directory.
+//!
+//! Startup may later adjust the defaults to avoid conflicts with other running servers.
+
+use super::cluster::DEFAULT_CLUSTER;
+use super::sources;
+use super::{format_path, values, MaybeDefault, Resolver, HostInfo, ConfigErrors};
+use clap::ArgMatches;
+use hubbub_shared::names::ClientName;
+use hubbub_shared::run_file;
+use std::path::PathBuf;
+
+/// The name of the pid file in the data directory.
+pub const PID_FILE: &str = "hubbubd.pid";
+
+/// The options that select a server for `status`, `shutdown` and the database subcommands. Loaded
+/// separately from [`super::Config`], so that these commands work even if other options are
+/// invalid.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ServerSelector {
+    /// The configured pid file, or the default one in `data_dir`.
+    pub pid_file: PathBuf,
+    pub data_dir: PathBuf,
+    /// The default directory of the cluster's SQLite file. `None` if `--data-dir` is set.
+    pub database_dir: Option<PathBuf>,
+    /// Whether `--pid-file` or `--data-dir` is set, in which case no other server is considered.
+    pub is_exact: bool,
+    /// The value of `--name`, if set.
+    pub name: Option<String>,
+    /// The value of `--cluster`, if set.
+    pub cluster: Option<String>,
+    /// The runtime directory, in which running servers register.
+    pub run_dir: MaybeDefault<PathBuf>,
+}
+
+/// The server's name and the paths that depend on it.
+pub(super) struct Paths {
+    pub name: MaybeDefault<String>,
+    pub data_dir: MaybeDefault<PathBuf>,
+    /// The value of `--pid-file`, if set.
+    pub pid_file: Option<PathBuf>,
+}
+
+/// Loads only the options that select a server.
+pub fn load_selector(matches: &ArgMatches, host: &HostInfo) -> Result<ServerSelector, ConfigErrors> {
+    let raw = sources::collect(matches, &host.environment).map_err(ConfigErrors)?;
+    let mut resolver = Resolver::new(raw);
+    let Paths { name, data_dir, pid_file } = resolver.paths(host);
+    let run_dir = resolver.run_dir(host);
+    let cluster = resolver.cluster_name();
+    if !resolver.errors.is_empty() {
+        return Err(ConfigErrors(resolver.errors));
+    }
+    Ok(ServerSelector {
+        database_dir: database_dir(&data_dir, &cluster.value, host),
+        is_exact: pid_file.is_some() || !data_dir.is_default,
+        pid_file: pid_file.unwrap_or_else(|| data_dir.value.join(PID_FILE)),
+        data_dir: data_dir.value,
+        name: (!name.is_default).then_some(name.value),
+        cluster: (!cluster.is_default).then_some(cluster.value),
+        run_dir,
+    })
+}
+
+impl Resolver {
+    pub(super) fn paths(&mut self, host: &HostInfo) -> Paths {
+        let name = self.resolve_maybe_default("name", server_name(&host.host_name), values::name, String::clone);
+        let (base, is_temporary) = default_data_dir(host);
+        if is_temporary && !self.is_set("data-dir") {
+            self.raw.warnings.push(format!(
+                "neither XDG_DATA_HOME nor HOME is set; using the data directory {}, which may be deleted on reboot. Choose another with --data-dir",
+                base.display()
+            ));
+            self.temporary_dir = Some(base.clone());
+        }
+
+        // A named server gets its own subdirectory, so that it finds its data regardless of start
+        // order.
+        let default_dir = if name.is_default { base } else { base.join(&name.value) };
+        let data_dir = self.resolve_maybe_default("data-dir", default_dir, values::path, |path| format_path(path));
+        let in_data_dir = data_dir.value.join(PID_FILE);
+        let pid_file = self.resolve_maybe_default("pid-file", in_data_dir, values::path, |path| format_path(path));
+        Paths { name, data_dir, pid_file: (!pid_file.is_default).then_some(pid_file.value) }
+    }
+
+    pub(super) fn run_dir(&mut self, host: &HostInfo) -> MaybeDefault<PathBuf> {
+        let default_dir = run_file::default_runtime_dir(host.runtime_dir.as_deref(), &host.temp_dir, host.uid);
+        self.resolve_maybe_default("run-dir", default_dir, values::path, |path| format_path(path))
+    }
+}
+
+/// Returns the default directory of a cluster's SQLite file, which depends only on the user and the cluster's name.
+pub(super) fn database_dir(
+    data_dir: &MaybeDefault<PathBuf>,
+    cluster: &str,
+    host: &HostInfo,
+) -> Option<PathBuf> {
+    let (base, _) = default_data_dir(host);
+    let cluster = cluster.to_ascii_lowercase();
+    // Server names cannot contain `@`, so this cannot collide with a server's subdirectory.
+    let directory = if cluster == DEFAULT_CLUSTER { base } else { base.join(format!("@{cluster}")) };
+    data_dir.is_default.then_some(directory)
+}
+
+/// Derives a server name from a host name, replacing invalid characters with `-` and dropping the
+/// domain if the name is too long.
+fn server_name(host_name: &str) -> String {
+    let short = if host_name.len() > 32 { host_name.split('.').next().unwrap_or(host_name) } else { host_name };
+    let sanitized: String =
+        short.chars().map(|ch| if ClientName::parse(&format!("x{ch}")).is_ok() { ch } else { '-' }).collect();
+    let trimmed = sanitized.trim_start_matches(|ch: char| !ch.is_ascii_alphanumeric() && ch != '_');
+    let name: String = trimmed.chars().take(32).collect();
+    let name = name.trim_end_matches(['-', '.']);
+    if ClientName::parse(name).is_ok() {
+        name.into()
+    } else {
+        "hubbub".into()
+    }
+}
+
+/// Returns the default data directory and whether it is temporary. Relative paths are ignored, as
+/// the XDG Base Directory Specification requires.
+fn default_data_dir(host: &HostInfo) -> (PathBuf, bool) {
+    let absolute = |key: &str| {
+        let value = host.environment.iter().find(|(name, _)| name == key).map(|(_, value)| value);
+        value.map(PathBuf::from).filter(|path| path.is_absolute())
+    };
+    match (absolute("XDG_DATA_HOME"), absolute("HOME")) {
+        (Some(data), _) => (data.join("hubbub"), false),
+        (None, Some(home)) => (home.join(".local/share/hubbub"), false),
+        (None, None) => (host.temp_dir.join(format!("hubbub-{}", host.uid)), true),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn server_name_is_derived_from_host_name() {
+        assert_eq!(server_name("alpha"), "alpha");
+        assert_eq!(server_name("büro pc"), "b-ro-pc");
+        assert_eq!(server_name("-.a."), "a");
+        assert_eq!(server_name(&format!("web.{}", "d".repeat(40))), "web");
+        assert_eq!(server_name(&"n".repeat(40)), "n".repeat(32));
+        for unusable in ["", "---", "日本"] {
+            assert_eq!(server_name(unusable), "hubbub");
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Commits access control changes and keeps this server's ACL cache in sync with the database.
+
+use super::poller::SYNC_TIMEOUT;
+use super::{Barrier, Engine, Hint, RefreshTrigger};
+use crate::auth::records::Changes;
+use crate::auth::AccessControl;
+use crate::cluster::ServerManager;
+use crate::net::writer::Writer;
+use crate::rt;
+use crate::store::acl;
+use futures::channel::oneshot;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::Now;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// How long a change waits for this server's earlier changes before the database is presumed
+/// unavailable.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum interval at which a server stores a token's last-used time, in milliseconds.
+const TOKEN_USE_INTERVAL_MS: i64 = 60_000;
+
+/// Synchronizes a server's [`AccessControl`] cache with the database.
+pub struct AclSync {
+    cluster: Arc<ServerManager>,
+    /// Serializes cache updates. A commit holds it until its change is in the cache. The value is
+    /// `true` while reads are failing.
+    update_lock: rt::Mutex<bool>,
+    /// Commits that are waiting for connected clients to be re-authorized.
+    enforcement_waiters: Mutex<Vec<oneshot::Sender<()>>>,
+    /// Makes peers refresh their caches and re-authorize their clients.
+    barrier: OnceLock<Arc<Barrier>>,
+    token_uses: Mutex<TokenUses>,
+}
+
+/// Last-used times of tokens on this server, by token ID, in Unix milliseconds.
+#[derive(Default)]
+struct TokenUses {
+    recent: HashMap<String, i64>,
+    unsaved: Vec<(String, i64)>,
+}
+
+impl AclSync {
+    /// Creates a synchronizer for the ACL cache of `cluster`. Updates begin with
+    /// [`AclSync::start`].
+    pub fn new(cluster: Arc<ServerManager>) -> AclSync {
+        AclSync {
+            cluster,
+            update_lock: rt::Mutex::new(false),
+            enforcement_waiters: Mutex::default(),
+            barrier: OnceLock::new(),
+            token_uses: Mutex::default(),
+        }
+    }
+
+    /// Commits the changes returned by `plan` and deletes the tokens that they revoke.
+    ///
+    /// `plan` runs on the writer thread, possibly more than once, with the cache up to date and
+    /// other servers locked out. `on_commit` runs just before the cache is updated. The future
+    /// completes once this server has re-authorized its clients and each peer has done so or timed
+    /// out. It must not be canceled.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error from `plan`, or `storage` if the commit fails.
+    pub async fn commit(
+        &self,
+        engine: &Engine,
+        mut plan: impl FnMut(&AccessControl) -> Result<Changes, ProtocolError> + Send + 'static,
+        on_commit: impl FnOnce(&Changes),
+    ) -> Result<(), ProtocolError> {
+        let busy =
+            || ProtocolError::new(Code::Storage, "the database is not accepting writes; try again later");
+        let guard = rt::timeout_at(Instant::now() + QUEUE_TIMEOUT, self.update_lock.lock()).await.ok_or_else(busy)?;
+
+        let access = self.cluster.access.clone();
+        let transaction = engine.store.transact_acl(
+            move |sql| {
+                acl::lock(sql, &access)?;
+                let mut changes = match plan(&access) {
+                    Ok(changes) => changes,
+                    Err(error) => return Ok(Err(error)),
+                };
+                let cache = access.cache();
+                cache.revoke_orphans(&mut changes);
+                let version = acl::write(sql, &cache, &changes)?;
+                Ok(Ok((version, acl::notify_admins(sql, &cache, &changes)?, changes)))
+            },
+            |output| output.as_ref().is_ok_and(|(.., changes)| changes.has_acl() || changes.revokes_token()),
+        );
+        let (version, notified, changes) = transaction.await??;
+        on_commit(&changes);
+        self.cluster.access.apply(version, changes);
+        drop(guard);
+        for admin in notified { engine.hints.announce(Hint::Inbox(admin)); }
+
+        let barrier = self.barrier.get().expect("AclSync::start was called at startup");
+        futures::join!(barrier.wait(self.cluster.peer_timeout.min(SYNC_TIMEOUT)), self.await_local_enforcement());
+        Ok(())
+    }
+
+    /// Updates the cache from the database. Fails with `storage` if it cannot be read.
+    pub async fn refresh(&self, engine: &Engine) -> Result<(), ProtocolError> {
+        let mut is_failing = self.update_lock.lock().await;
+        let access = self.cluster.access.clone();
+        let refreshed = engine.store.query(Tenant::default().id, move |sql| Ok(acl::refresh(sql, &access)));
+        let error = refreshed.await?.err();
+        if let Some(error) = error.as_ref().filter(|_| !*is_failing) {
+            log::warn!("cannot read accounts and rules; using the cached ones: {error}");
+        }
+        *is_failing = error.is_some();
+        error.map_or(Ok(()), |_| Err(ProtocolError::new(Code::Storage, "cannot read accounts and rules")))
+    }
+
+    /// Starts applying changes made by other servers: immediately for linked peers, otherwise by
+    /// polling.
+    ///
+    /// Must be called before the first link is established and before the first
+    /// [`AclSync::commit`].
+    pub fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) {
+        let (this, engine) = (self.clone(), engine.clone());
+        let refresh = move |trigger| this.clone().handle_refresh(engine.clone(), trigger);
+        self.barrier.get_or_init(|| Barrier::for_cache("acl", &self.cluster, writer, refresh));
+    }
+
+    /// Takes the senders of commits that are waiting for re-authorization. Dropping them resumes
+    /// the commits.
+    pub fn take_enforcement_waiters(&self) -> Vec<oneshot::Sender<()>> {
+        std::mem::take(&mut self.enforcement_waiters.lock())
+    }
+
+    /// Records a use of a token, unless one was recorded recently.
+    pub fn record_token_use(&self, id: &str, now_ms: i64) {
+        let mut uses = self.token_uses.lock();
+        if !uses.recent.contains_key(id) {
+            uses.recent.insert(id.to_owned(), now_ms);
+            uses.unsaved.push((id.to_owned(), now_ms));
+        }
+    }
+
+    /// Queues unsaved last-used times for the database writer. They are lost if the write fails.
+    pub fn save_token_uses(&self, engine: &Engine) {
+        let (mut uses, now_ms) = (self.token_uses.lock(), Now::read().unix_ms);
+        uses.recent.retain(|_, at_ms| (now_ms - *at_ms).abs() < TOKEN_USE_INTERVAL_MS);
+        let unsaved = std::mem::take(&mut uses.unsaved);
+        if !unsaved.is_empty() {
+            drop(engine.store.transact_relaxed(move |sql| acl::save_token_uses(sql, &unsaved)));
+        }
+    }
+
+    /// Returns the last-used time of each token by ID, optionally for one account only. While the
+    /// database is unavailable, returns only this server's recent uses.
+    pub async fn last_used(&self, engine: &Engine, tenant: u64, account: Option<String>) -> HashMap<String, i64> {
+        let stored = engine.store.query(tenant, move |sql| acl::token_uses(sql, account.as_deref()));
+        let stored = rt::timeout_at(Instant::now() + SYNC_TIMEOUT, stored).await;
+        let mut uses = stored.and_then(Result::ok).unwrap_or_default();
+        for (id, at_ms) in &self.token_uses.lock().recent {
+            let latest = uses.entry(id.clone()).or_default();
+            *latest = (*latest).max(*at_ms);
+        }
+        uses
+    }
+
+    async fn await_local_enforcement(&self) {
+        let (sender, receiver) = oneshot::channel();
+        self.enforcement_waiters.lock().push(sender);
+        self.cluster.access.changed.notify(usize::MAX);
+        let _ = receiver.await;
+    }
+
+    async fn handle_refresh(self: Arc<Self>, engine: Engine, trigger: RefreshTrigger) -> Result<(), ProtocolError> {
+        self.refresh(&engine).await?;
+        match trigger {
+            RefreshTrigger::Hint => self.await_local_enforcement().await,
+            RefreshTrigger::Poll => self.save_token_uses(&engine),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,157 @@
+//! Encodes channel messages as consumer group jobs, keyed by message ID.
+
+use hubbub_shared::message::{Headers, Item};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::{is_dead_letter_channel, migrate_spelling};
+use hubbub_store::repository::envelope;
+use hubbub_store::repository::queue::{NewJob, QueueId};
+use hubbub_store::{Error, Record, Transaction};
+use serde::{Deserialize, Serialize};
+use std::borrow::Cow;
+
+/// The metadata that the hub assigns to an accepted message, stored as the [`envelope`] of its
+/// jobs.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Envelope {
+    pub id: MessageId,
+    /// The origin that assigned `seq`.
+    pub origin: String,
+    /// The sequence number within the channel and origin.
+    pub seq: u64,
+    /// Publish time, in Unix milliseconds.
+    pub at_ms: i64,
+    /// The publisher's name.
+    pub from: String,
+    /// Set when the job is dead-lettered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<Failure>,
+}
+
+/// The reason that a job was dead-lettered.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Failure {
+    pub group: String,
+    /// Why the last attempt failed.
+    pub reason: String,
+    pub attempts: u32,
+}
+
+/// The headers added to a dead letter. Conflicting publisher headers are renamed with
+/// [`ORIGINAL_PREFIX`].
+const FAILURE_HEADERS: [&str; 3] = ["attempts", "channel", "reason"];
+const ORIGINAL_PREFIX: &str = "original-";
+
+impl Failure {
+    /// Returns the dead-letter headers for a job from `channel`.
+    pub fn add_headers(&self, channel: &str, job_headers: &Headers<'_>) -> Headers<'static> {
+        let mut dead_letter_headers = Headers::default();
+        job_headers.for_each(|name, value| {
+            let prefix = if is_reserved(name) { ORIGINAL_PREFIX } else { "" };
+            dead_letter_headers.append(&format!("{prefix}{name}"), &value);
+        });
+        for (name, value) in
+            FAILURE_HEADERS.into_iter().zip([&self.attempts.to_string(), channel, &self.reason])
+        {
+            dead_letter_headers.append(name, value);
+        }
+        dead_letter_headers
+    }
+
+    /// Returns `true` if this group has already dead-lettered the job.
+    ///
+    /// Each dead-lettering renames the previous `channel` header, so these headers record the job's
+    /// path. The path ends at the first ordinary channel, since any further headers were set by the
+    /// publisher.
+    pub fn is_cycle(&self, channel: &str, job_headers: &Headers<'_>) -> bool {
+        let earlier = (0..).map_while(|depth| job_headers.get(&format!("{}channel", ORIGINAL_PREFIX.repeat(depth))));
+        let mut path =
+            std::iter::once(Cow::from(channel)).chain(earlier).take_while(|channel| is_dead_letter_channel(channel));
+        path.any(|channel| channel.strip_prefix("$dead.") == Some(self.group.as_str()))
+    }
+
+    /// Reverses [`Failure::add_headers`], returning the job's original channel and headers.
+    pub fn remove_headers(dead_letter_headers: &Headers<'_>) -> Option<(String, Headers<'static>)> {
+        let mut job_headers = Headers::default();
+        dead_letter_headers.for_each(|name, value| {
+            if !is_reserved(name) {
+                job_headers.append(name, &value);
+            } else if let Some(name) = name.strip_prefix(ORIGINAL_PREFIX) {
+                job_headers.append(name, &value);
+            }
+        });
+        Some((migrate_spelling(&dead_letter_headers.get("channel")?).into_owned(), job_headers))
+    }
+}
+
+fn is_reserved(header: &str) -> bool {
+    FAILURE_HEADERS.contains(&header.trim_start_matches(ORIGINAL_PREFIX))
+}
+
+impl Envelope {
+    /// Builds the envelope of a stored message. `server` is used in the ID if the record has no
+    /// server number.
+    pub fn new(record: &Record<'_>, server: u16) -> Envelope {
+        Envelope {
+            id: MessageId { hlc: record.hlc, server: record.server.unwrap_or(server) },
+            origin: record.origin.to_owned(),
+            seq: record.seq,
+            at_ms: record.at_ms,
+            from: record.from.to_owned(),
+            failure: None,
+        }
+    }
+}
+
+/// An encoded message that can be enqueued for any number of groups.
+pub struct GroupJob {
+    key: String,
+    channel: String,
+    metadata: String,
+    payload: Vec<u8>,
+    /// See [`NewJob::due_ms`].
+    pub due_ms: Option<i64>,
+    /// See [`NewJob::attempts`].
+    pub attempts: u32,
+}
+
+impl GroupJob {
+    /// Encodes a stored message. See [`Envelope::new`] for `server`.
+    pub fn new(channel: &str, record: &Record<'_>, server: u16) -> GroupJob {
+        GroupJob::encode(channel, &Envelope::new(record, server), record.item())
+    }
+
+    /// Encodes a message with an explicit envelope.
+    pub fn encode(channel: &str, envelope: &Envelope, item: Item<'_>) -> GroupJob {
+        // Normalize the reply channel, since the message may have been stored by an older version.
+        let item = Item { reply: item.reply.as_deref().map(migrate_spelling), ..item };
+        GroupJob {
+            key: envelope.id.to_string(),
+            channel: channel.to_owned(),
+            payload: item.payload.as_bytes().into(),
+            metadata: envelope::encode(envelope, item),
+            due_ms: None,
+            attempts: 0,
+        }
+    }
+
+    /// Enqueues `jobs` for each of `groups`, skipping jobs that are already in a group's queue.
+    pub fn enqueue(
+        transaction: &mut dyn Transaction,
+        groups: &[QueueId],
+        jobs: &[GroupJob],
+    ) -> Result<(), Error> {
+        transaction.enqueue_for_groups(groups, &jobs.iter().map(GroupJob::to_row).collect::<Vec<_>>())
+    }
+
+    fn to_row(&self) -> NewJob<'_> {
+        NewJob {
+            key: Some(&self.key),
+            owner: None,
+            channel: Some(&self.channel),
+            due_ms: self.due_ms,
+            attempts: self.attempts,
+            metadata: &self.metadata,
+            payload: &self.payload,
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Ownership of channels and consumer groups.
+//!
+//! ACLs grant reading and publishing. Deleting a channel's history, or consuming messages on behalf
+//! of other subscribers, additionally requires ownership, which is checked here.
+
+use crate::operations::context::{scatter_gather_then, RequestContext, Caller, Outcome, Result, Server};
+use crate::auth::digest;
+use crate::cluster::rpc::lists;
+use crate::cluster::rpc::PeerRequest;
+use crate::services::{GatheredResponses, DATABASE_TIMEOUT};
+use crate::store::acl::channel_owner;
+use hubbub_hub::groups::GroupKey;
+use hubbub_hub::{TurnContext, Client, Login, Principal, Since, Subscription};
+use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use hubbub_shared::protocol::limits::MAX_NAME_BYTES;
+use hubbub_shared::names::{is_system_channel, Pattern};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::HistoryReply;
+use hubbub_store::repository::channels::Metadata;
+use std::sync::Arc;
+
+/// A caller's privileges on one channel, captured so that a transaction can compare them with the
+/// stored owner.
+pub(crate) struct ChannelPrivileges {
+    /// The value that is stored as the owner of the caller's channels, or `None` for an admin.
+    pub identity: Option<String>,
+    /// Whether the identity is a connection, not an account.
+    pub is_anonymous: bool,
+    /// Whether the caller is an admin, or the hub has no access control.
+    pub is_trusted: bool,
+    can_read: bool,
+}
+
+impl ChannelPrivileges {
+    /// The privileges of admins and of the hub itself.
+    pub const OPERATOR: ChannelPrivileges =
+        ChannelPrivileges { identity: None, is_anonymous: false, is_trusted: true, can_read: true };
+
+    pub fn of(server: &Server, caller: &Caller, channel: &str) -> ChannelPrivileges {
+        if server.access.is_admin(caller.login.as_deref()) {
+            return ChannelPrivileges::OPERATOR;
+        }
+        let is_anonymous = *caller.principal() == Principal::Anonymous;
+        // Neither identity is ever reused, so the channels of a deleted account or a closed connection pass to the operator.
+        let identity = if is_anonymous {
+            // A proxy's connection carries the requests of several addresses.
+            let connection = caller.client.as_ref().map(|client| client.id).unwrap_or_default();
+            format!("connection/{connection}/{:x}", server.tenant_of(caller).id)
+        } else {
+            channel_owner(caller.principal())
+        };
+        ChannelPrivileges {
+            identity: Some(identity),
+            is_anonymous,
+            is_trusted: server.access.is_open(),
+            can_read: caller.authorize(Permission::Read, SubjectKind::Channel, channel, &server.access).is_ok(),
+        }
+    }
+
+    pub fn is_admin(&self) -> bool {
+        self.identity.is_none()
+    }
+
+    /// Checks that the caller is an admin, or owns the channel and may read it.
+    pub fn check_owner(&self, channel: &Metadata, action: &str) -> Result<()> {
+        if self.is_admin() || self.can_read && channel.owner == self.identity {
+            return Ok(());
+        }
+        Err(ProtocolError::new(Code::NotAllowed, format!("only the channel's owner or an admin can {action}")))
+    }
+}
+
+/// Checks whether a channel has no messages in the memory of any server, and passes the result to
+/// `finish`.
+///
+/// The database does not contain the unflushed messages of peers. If a peer does not respond, the
+/// channel counts as used.
+pub(crate) fn check_unused_then(
+    ctx: RequestContext<'_>,
+    channel: String,
+    finish: impl FnOnce(RequestContext<'_>, bool) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let Server { hub, access, cluster, .. } = ctx.server;
+    if access.is_open() || access.is_admin(ctx.caller.login.as_deref()) {
+        return finish(ctx, hub.channels.find(&channel).is_none());
+    }
+
+    let targets = cluster.all_targets();
+    let (since, limit) = (Since::Start, 1);
+    let request = PeerRequest::History { channel: channel.clone(), limit, since };
+    let all_reachable = targets.missing.is_empty();
+    let finish = move |ctx: RequestContext<'_>, is_unused_elsewhere: bool| {
+        ctx.caller.authorize(Permission::Write, SubjectKind::Channel, &channel, &ctx.server.access)?;
+        let (local, _) = lists::history(&ctx.server.hub, &channel, limit, since, ctx.turn);
+        finish(ctx, is_unused_elsewhere && has_no_messages(local))
+    };
+    if !all_reachable || targets.servers.is_empty() {
+        return finish(ctx, all_reachable);
+    }
+
+    let all_empty = |gathered: GatheredResponses<'_>| {
+        let is_empty = |response: &str| serde_json::from_str(response).is_ok_and(has_no_messages);
+        gathered.missing.is_empty() && gathered.responses.iter().all(|response| response.as_deref().is_ok_and(is_empty))
+    };
+    scatter_gather_then(ctx, &request, targets, DATABASE_TIMEOUT, all_empty, finish)
+}
+
+fn has_no_messages(history: Option<HistoryReply>) -> bool {
+    history.is_none_or(|history| history.messages.is_empty() && !history.truncated)
+}
+
+impl Server {
+    /// Checks that a caller may join a group with `ack=on`. Read access to the group's pattern is
+    /// checked separately.
+    pub(crate) fn authorize_join(&self, login: Option<&Login>, key: &GroupKey) -> Result<()> {
+        let (pattern, group) = key;
+        if self.access.is_open() || self.access.is_admin(login) {
+            return Ok(());
+        }
+        let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
+        let is_anonymous = *principal == Principal::Anonymous;
+
+        let message = match self.group_owner(key) {
+            Some(owner) if owner.namespace() == principal.namespace() => return Ok(()),
+            None if self.can_write(principal, pattern) => return Ok(()),
+            None if is_anonymous => {
+                format!("a group with ack=on requires an account or write access to {pattern}; log in first")
+            }
+            None => format!(
+                "the group {group} has no owner; join it once with read-write access to {pattern}, or choose another name"
+            ),
+            Some(owner)
+                if !is_anonymous && self.can_write(principal, pattern) && self.can_write(&owner, pattern) =>
+            {
+                return Ok(());
+            }
+            Some(_) => format!(
+                "the group {group} belongs to another account; choose another name, \
+                 or share it between accounts that all have read-write access to {pattern}"
+            ),
+        };
+        Err(ProtocolError::new(Code::NotAllowed, message))
+    }
+
+    /// Returns the owner of a group, unless it has none or the account was deleted.
+    pub(crate) fn group_owner(&self, key: &GroupKey) -> Option<Principal> {
+        self.hub.groups.find(key)?.owner().filter(|owner| self.access.cache().check_current(owner).is_ok())
+    }
+
+    /// Returns the internal name of a group without acknowledgments: a NATS queue group or an MQTT
+    /// shared subscription.
+    ///
+    /// Each member diverts messages from the other members. Accounts therefore share a group only
+    /// if they may write to its channels; any other principal gets a private group.
+    ///
+    /// Members that may read only part of the pattern share a group only with members that have the
+    /// same permissions. The server for a message is chosen without regard to ACLs, so the message
+    /// could otherwise be routed to a member that may not read it, and be lost.
+    pub fn queue_group_name(&self, login: Option<&Login>, pattern: &Pattern, group: &Arc<str>) -> Arc<str> {
+        let principal = login.map_or(&Principal::Anonymous, |login| &login.principal);
+        let is_filtered = pattern.has_wildcards() && !is_system_channel(pattern.as_str());
+        if is_filtered && !self.access.can_see(login, SubjectKind::Channel, pattern.as_str()) {
+            return digest(&[&principal.namespace(), group, &self.access.token_scope(login)]).into();
+        }
+        if !self.can_share_groups(principal, pattern) {
+            return digest(&[&principal.namespace(), group]).into();
+        }
+        // Names as long as a digest are always hashed, so a client cannot forge the name of a
+        // private group.
+        if group.len() < MAX_NAME_BYTES {
+            return group.clone();
+        }
+        digest(&["*", group]).into()
+    }
+
+    /// Moves a subscription to the queue group that corresponds to the client's current
+    /// permissions, if that has changed.
+    pub(crate) fn regroup(&self, client: &Arc<Client>, subscription: &Subscription, turn: &mut TurnContext) {
+        let (Some(name), Some(current)) = (&subscription.group_name, &subscription.group) else { return };
+        let group = self.queue_group_name(client.login().as_deref(), &subscription.pattern, name);
+        if group == *current {
+            return;
+        }
+
+        let (channels, max) = (&self.hub.channels, self.hub.limits.max_subscriptions);
+        let moved = Subscription { group: Some(group), ..subscription.clone() };
+        if channels.subscribe(client, moved, max, turn.now).is_err() {
+            self.revoke_subscription(client, &subscription.pattern, turn);
+        }
+    }
+
+    fn can_share_groups(&self, principal: &Principal, pattern: &Pattern) -> bool {
+        let is_trusted = *principal != Principal::Anonymous || !self.access.has_accounts();
+        self.access.is_open() || is_trusted && self.can_write(principal, pattern)
+    }
+
+    pub(crate) fn can_write(&self, principal: &Principal, pattern: &Pattern) -> bool {
+        let login = self.access.login(principal.clone());
+        self.access.allows(Some(&login), Permission::Write, SubjectKind::Channel, pattern.as_str())
+    }
+}

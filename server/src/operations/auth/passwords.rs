@@ -1,0 +1,105 @@
+//! Password verification on dedicated threads, subject to the login throttle.
+
+use crate::operations::context::task::BlockingTask;
+use crate::auth::verify_password;
+use crate::auth::throttle::{Attempt, Throttle};
+use crate::logging::audit;
+use crate::services::pool::{WorkerPool, Priority};
+use hubbub_hub::Client;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Maximum number of concurrent hashes. Each uses 19 MiB.
+const MAX_THREADS: usize = 4;
+/// The delay before each suspect attempt, which caps a distributed attack at two guesses per
+/// second.
+const TARPIT_DELAY: Duration = Duration::from_millis(500);
+/// Names and passwords are truncated to this many bytes. Valid ones are shorter, so truncation
+/// cannot cause a match.
+const MAX_INPUT_BYTES: usize = 2048;
+
+/// A verification in progress.
+pub(crate) type Verification = BlockingTask<Result<(), ProtocolError>>;
+
+/// Verifies passwords off the executor thread.
+pub struct PasswordVerifier {
+    throttle: Arc<Mutex<Throttle>>,
+    pool: WorkerPool,
+    /// A single thread for attempts on accounts that are under a distributed attack.
+    tarpit: WorkerPool,
+}
+
+impl Default for PasswordVerifier {
+    fn default() -> Self {
+        // At low priority, logins time out on a busy machine. `--workers` and the throttle bound the CPU time.
+        let pool = WorkerPool::new(Priority::Normal);
+        PasswordVerifier { throttle: Arc::default(), pool, tarpit: WorkerPool::new(Priority::Low) }
+    }
+}
+
+impl PasswordVerifier {
+    /// Sets how many passwords are hashed concurrently, up to four.
+    pub fn set_max_threads(&self, threads: usize) {
+        self.pool.set_max_threads(threads.min(MAX_THREADS));
+    }
+
+    /// Starts verifying `password` against `hash`, and logs any failure. Returns `None` if the
+    /// password is cached as correct.
+    ///
+    /// Fails with `rate-limited` during a backoff, and with `too-many` if the queue is full.
+    pub(crate) fn verify(
+        &self,
+        client: &Arc<Client>,
+        name: &str,
+        password: &str,
+        hash: Option<String>,
+    ) -> Result<Option<Verification>, ProtocolError> {
+        let [name, password] =
+            [name, password].map(|text| text[..text.floor_char_boundary(MAX_INPUT_BYTES)].to_owned());
+        let attempt = Attempt::new(client.ip(), &name, &password, hash.as_deref());
+        let (throttle, log_client) = (self.throttle.clone(), client.clone());
+        // Log only the names of real accounts. Any other name could be a password or token entered
+        // in the wrong field.
+        let account = hash.is_some().then_some(name);
+        let log_failure =
+            move |error: &ProtocolError| audit::login_failed(&log_client, "password", account.as_deref(), error);
+        let wrong_password = || ProtocolError::new(Code::NotAllowed, "wrong name or password");
+
+        let cached = throttle.lock().begin(&attempt, Instant::now());
+        match cached.inspect_err(&log_failure)? {
+            Some(true) => return Ok(None),
+            Some(false) => {
+                log_failure(&wrong_password());
+                // Hash anyway, because a fast rejection would reveal that the account exists.
+                let work = move || {
+                    std::hint::black_box(verify_password(&password, None));
+                    Err(wrong_password())
+                };
+                return BlockingTask::start(&self.pool, client, work).map(Some);
+            }
+            None => {}
+        }
+
+        let is_suspect = throttle.lock().is_suspect(&attempt, Instant::now());
+        let verify = move || {
+            // Attempts ahead in the queue may have filled the cache or started a backoff.
+            if let Some(is_correct) = throttle.lock().begin(&attempt, Instant::now())? {
+                return is_correct.then_some(()).ok_or_else(wrong_password);
+            }
+            if is_suspect {
+                std::thread::sleep(TARPIT_DELAY);
+            } else if throttle.lock().is_suspect(&attempt, Instant::now()) {
+                // The attack began after this attempt was queued. The retry will use the tarpit.
+                let message = "too many failed logins to this account; try again in a second";
+                return Err(ProtocolError::new(Code::RateLimited, message).retry_after(Duration::from_secs(1)));
+            }
+            let is_correct = verify_password(&password, hash.as_deref());
+            throttle.lock().finish(&attempt, is_correct, Instant::now())?;
+            is_correct.then_some(()).ok_or_else(wrong_password)
+        };
+        let pool = if is_suspect { &self.tarpit } else { &self.pool };
+        BlockingTask::start(pool, client, move || verify().inspect_err(log_failure)).map(Some)
+    }
+}

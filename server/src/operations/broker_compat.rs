@@ -1,0 +1,173 @@
+//! Operations for the protocols of other brokers, such as MQTT and NATS.
+//!
+//! Their clients neither send the hub's commands nor expect its replies. Asynchronous work is
+//! counted as a pending command of the client, and the protocol responds once none is pending.
+
+use super::context::{reply_after_sync, RequestContext, Caller, Result, Server};
+use super::auth::login::PendingLogin;
+use super::publish::{PublishGrant, Messages};
+use crate::translate::NameSyntax;
+use hubbub_hub::outbox::buffers::ReceiveBuffer;
+use hubbub_hub::{TurnContext, Client, CommitReceipt, Item, PublishOutcome};
+use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use hubbub_shared::encoding::PayloadBuf;
+use hubbub_shared::message::Message;
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::reply::{Done, Reply};
+use hubbub_store::repository::mqtt::sessions::{Change, Fence};
+use std::borrow::Cow;
+use std::sync::Arc;
+
+/// Accumulates consecutive publishes to one channel, so that they are counted, encoded and queued
+/// together.
+pub struct PublishBatch<'b> {
+    /// The channel's name in the client's protocol.
+    pub name: Cow<'b, str>,
+    /// The accumulated messages. The protocol clears them after it has acknowledged them.
+    pub messages: Vec<Message<'b>>,
+    /// The value of [`Messages::session`] for the next [`PublishBatch::publish`].
+    pub session: Option<(Fence, Vec<Change>)>,
+    grant: Option<PublishGrant>,
+    max_len: usize,
+    receive_buffer: Option<&'b ReceiveBuffer>,
+}
+
+impl<'b> PublishBatch<'b> {
+    /// Creates an empty batch whose payloads will borrow from `receive_buffer`.
+    pub fn new(receive_buffer: Option<&'b ReceiveBuffer>) -> Self {
+        PublishBatch { name: Cow::Borrowed(""), messages: Vec::new(), session: None, grant: None, max_len: 0, receive_buffer }
+    }
+
+    /// Returns `true` if a message for `name` can be added. Otherwise, publish this batch and begin
+    /// another.
+    #[inline]
+    pub fn accepts(&self, name: &str) -> bool {
+        self.messages.len() < self.max_len && self.name == name
+    }
+
+    /// Authorizes the caller to publish to `name`, and begins a batch for it.
+    #[inline]
+    pub fn begin(
+        &mut self,
+        name: Cow<'b, str>,
+        naming: &NameSyntax,
+        caller: &Caller,
+        server: &Server,
+        turn: &TurnContext,
+    ) -> Result<()> {
+        let grant = server.authorize_publish(caller, &naming.channel(&name), turn.now)?;
+        self.max_len = server.max_batch_len(&grant);
+        self.name = name;
+        self.grant = Some(grant);
+        Ok(())
+    }
+
+    /// Returns the hub's name for the channel, or an empty string before the first batch.
+    pub fn channel(&self) -> &str {
+        self.grant.as_ref().map_or("", PublishGrant::name)
+    }
+
+    /// Returns whether the channel is durable.
+    pub fn is_durable(&self) -> bool {
+        self.grant.as_ref().is_some_and(PublishGrant::is_durable)
+    }
+
+    /// Publishes the batch. Returns `None` if a commit is pending, in which case any failure is
+    /// recorded in `receipt`.
+    #[inline]
+    pub fn publish(
+        &mut self,
+        echo: bool,
+        receipt: Option<&CommitReceipt>,
+        caller: &Caller,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<Option<PublishOutcome>> {
+        let grant = self.grant.as_ref().expect("begin is called before publish");
+        self.max_len = 0;
+
+        let items: &[Item<'_>] = match &self.messages[..] {
+            [only] => &[only.item()],
+            all => &all.iter().map(Message::item).collect::<Vec<_>>(),
+        };
+        let is_borrowed = |message: &Message<'_>| {
+            matches!(message.payload, PayloadBuf::Text(Cow::Borrowed(_)) | PayloadBuf::Bytes(Cow::Borrowed(_)))
+        };
+        let receive_buffer = self.receive_buffer.filter(|_| self.messages.iter().all(is_borrowed));
+
+        let session = self.session.take();
+        let messages =
+            Messages { echo, receive_buffer, receipt, session: session.as_ref(), ..Messages::new(items) };
+        server.publish(caller, grant, messages, Vec::new, turn)
+    }
+}
+
+impl Server {
+    /// Authenticates a client by its certificate, a token in either field, or a name and password.
+    /// A hub without accounts requires no credentials.
+    ///
+    /// Call [`Server::finish_connect`] afterwards.
+    pub fn authenticate(
+        &self,
+        client: &Arc<Client>,
+        user: &str,
+        secret: &str,
+        turn: &mut TurnContext,
+    ) -> Result<Option<PendingLogin>> {
+        let is_token = |text: &&str| !text.is_empty() && self.access.authenticate_token(text).is_some();
+        if let Some(token) = [secret, user].into_iter().find(is_token) {
+            return self.log_in(client, None, token, turn);
+        }
+        if secret.is_empty() && (self.log_in_with_certificate(client, turn) || user.is_empty())
+            || !self.access.has_accounts()
+        {
+            return Ok(None);
+        }
+        self.log_in(client, Some(user).filter(|user| !user.is_empty()), secret, turn)
+    }
+
+    /// Completes a handshake. An anonymous client is rejected if it has no permissions, and is
+    /// otherwise renamed to `name` if that is valid and available.
+    pub fn finish_connect(&self, caller: &mut Caller, name: &str, turn: &mut TurnContext) -> Result<()> {
+        caller.refresh();
+        if caller.login.as_ref().is_some_and(|login| login.is_authenticated()) {
+            return Ok(());
+        }
+        self.access.require_any_permission(None)?;
+        self.require_admitted(caller.client.as_ref())?;
+        if let Some(Ok(name)) = (!name.is_empty()).then(|| ClientName::parse(name)) {
+            let _ = self.rename(caller, name, turn);
+        }
+        Ok(())
+    }
+
+    /// Starts synchronizing the caller's subscriptions with all linked peers. This counts as a
+    /// pending command until they confirm.
+    pub fn sync_subscriptions(&self, caller: &Caller, turn: &mut TurnContext) {
+        if self.cluster.peers.has_links() {
+            let ctx = RequestContext { server: self, caller, id: None, turn };
+            let _ = reply_after_sync(ctx, Reply::Done(Done { summary: String::new() }));
+        }
+    }
+
+    /// Registers the caller as a provider of a service. The requests that it receives refer to the
+    /// service as `alias`.
+    pub fn serve(&self, caller: &Caller, service: &str, description: &str, alias: &str) -> Result<()> {
+        caller.authorize(Permission::Read, SubjectKind::Service, service, &self.access)?;
+        self.services.offer(caller.client()?, service, description, Some(alias))
+    }
+
+    /// Returns `true` if a request to the channel `name` should be routed to the service of that
+    /// name.
+    ///
+    /// A subscriber to the exact name takes precedence, as on nats-server. Once ACLs are
+    /// configured, that applies only to built-in services and to services with the description
+    /// `endpoint`, which are themselves subscriptions. Otherwise, read access to a channel would be
+    /// enough to intercept a service's requests.
+    pub fn is_for_service(&self, name: &str, endpoint: &str) -> bool {
+        let is_protected = || {
+            !self.access.is_open() && self.services.description(name).is_some_and(|description| description != endpoint)
+        };
+        self.services.contains(name) && (!self.hub.channels.is_subscribed(name) || is_protected())
+    }
+}

@@ -1,0 +1,145 @@
+//! The `channels` command, which merges the in-memory channels of all servers with those in the
+//! database.
+
+use crate::operations::context::{merge_lists, run_incrementally, spawn_then, RequestContext, Call, Outcome, Result};
+use crate::auth::Visibility;
+use crate::cluster::rpc::lists;
+use crate::cluster::rpc::PeerRequest;
+use crate::services::DATABASE_SOURCE;
+use crate::store::Store;
+use crate::config::retention;
+use crate::rt;
+use hubbub_hub::{Retention, Timestamp};
+use hubbub_shared::protocol::access::SubjectKind;
+use hubbub_shared::protocol::limits::MAX_LIST_ROWS;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::reply::{ChannelInfo, ChannelsReply};
+use hubbub_store::repository::channels::{self, Summary};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How long `channels` waits for the database before it replies with only the in-memory channels.
+const STORE_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) fn channels(call: Call<'_>) -> Result<Outcome> {
+    let pattern = call.command.text("match")?.as_deref().map(Pattern::parse).transpose()?;
+    let mut local =
+        lists::channels(pattern.clone(), Visibility::new(&call.server.access, call.caller.login.clone()));
+    run_incrementally(call, move |ctx| {
+        let list = local(&ctx.server.hub, &ctx.server.services, ctx.turn)?.unwrap_or_default();
+        Some(gather_channels(ctx, pattern.clone(), list))
+    })
+}
+
+/// Merges the local list with those of the database and the peers.
+fn gather_channels(ctx: RequestContext<'_>, pattern: Option<Pattern>, local: ChannelsReply) -> Result<Outcome> {
+    let request = PeerRequest::Channels { matching: pattern.as_ref().map(Pattern::to_string) };
+    let finish = move |ctx: RequestContext<'_>, stored: Option<ChannelsReply>| {
+        let mut targets = ctx.server.cluster.all_targets();
+        if stored.is_none() {
+            targets.missing.push(DATABASE_SOURCE.to_owned());
+        }
+        merge_lists(ctx, request, Some(local), targets, move |list| add_stored(list, stored.unwrap_or_default()))
+    };
+    let Some(store) = ctx.server.store.clone().filter(|_| ctx.caller.client.is_some()) else {
+        return finish(ctx, Some(ChannelsReply::default()));
+    };
+
+    let limits = &ctx.server.hub.limits;
+    let query = StoredQuery {
+        pattern,
+        visibility: Visibility::new(&ctx.server.access, ctx.caller.login.clone()),
+        default_retention: retention::format_default(limits),
+        max_bytes: limits.max_queue / 4,
+    };
+    let stored = Arc::new(query).run(store, ctx.server.tenant_of(ctx.caller).id);
+    let stored = rt::timeout_at(Instant::now() + STORE_TIMEOUT, stored);
+    spawn_then(ctx, stored, |ctx, stored| finish(ctx, stored.and_then(Result::ok)))
+}
+
+/// A query for the channels that have stored messages and are visible to the caller.
+struct StoredQuery {
+    pattern: Option<Pattern>,
+    visibility: Visibility,
+    default_retention: String,
+    /// The limit on the approximate size of all rows.
+    max_bytes: usize,
+}
+
+impl StoredQuery {
+    /// Reads pages until the list is full. Queries of other tenants can run between pages.
+    async fn run(self: Arc<Self>, store: Arc<Store>, tenant: u64) -> Result<ChannelsReply> {
+        let (mut list, mut bytes) = (ChannelsReply::default(), 0);
+        let mut next = Some(lists::list_start(self.prefix()).to_owned());
+        while let Some(after) = next {
+            let query = self.clone();
+            let page = store.query(tenant, move |sql| {
+                let page = channels::with_messages(sql, query.prefix(), &after)?;
+                let last = page.last().map(|channel| channel.name.clone());
+                Ok((page.into_iter().filter_map(|channel| query.row(channel)).collect::<Vec<_>>(), last))
+            });
+            let (rows, last) = page.await?;
+            for row in rows {
+                bytes += lists::channel_bytes(&row);
+                if bytes > self.max_bytes || list.channels.len() == MAX_LIST_ROWS {
+                    list.truncated = true;
+                    return Ok(list);
+                }
+                list.channels.push(row);
+            }
+            next = last;
+        }
+        Ok(list)
+    }
+
+    fn prefix(&self) -> &str {
+        self.pattern.as_ref().map_or("", lists::literal_prefix)
+    }
+
+    /// Converts a stored channel to a row, or returns `None` if it is filtered out.
+    fn row(&self, channel: Summary) -> Option<ChannelInfo> {
+        let Summary { name, topic, retention, messages, created_ms } = channel;
+        let is_match = self.pattern.as_ref().is_none_or(|pattern| pattern.matches(&name));
+        if !is_match || !self.visibility.includes(SubjectKind::Channel, &name) {
+            return None;
+        }
+
+        let durable =
+            retention.map(|stored| Retention { seconds: stored.max_age_ms.map(|ms| ms / 1000), bytes: stored.max_bytes });
+        Some(ChannelInfo {
+            name,
+            topic,
+            subscribers: 0,
+            messages,
+            created_at: Timestamp::from_unix_ms(created_ms).to_string(),
+            durable: durable.is_some(),
+            retention: durable.map_or_else(|| self.default_retention.clone(), retention::format),
+        })
+    }
+}
+
+/// Merges the stored channels into `list`.
+///
+/// Each server counts only the messages that it has accepted, so a channel's count is raised to at
+/// least the number of stored messages.
+fn add_stored(list: &mut ChannelsReply, mut stored: ChannelsReply) {
+    if let Some(last) = list.channels.last().filter(|_| list.truncated) {
+        // The subscribers of later channels are unknown.
+        stored.channels.retain(|row| row.name <= last.name);
+    }
+    list.truncated |= stored.truncated;
+
+    let mut by_name: BTreeMap<_, _> = list.channels.drain(..).map(|row| (row.name.clone(), row)).collect();
+    for row in stored.channels {
+        if let Some(live) = by_name.get_mut(&row.name) {
+            live.messages = live.messages.max(row.messages);
+            if row.created_at < live.created_at {
+                live.created_at = row.created_at;
+            }
+        } else {
+            by_name.insert(row.name.clone(), row);
+        }
+    }
+    list.channels = by_name.into_values().collect();
+}

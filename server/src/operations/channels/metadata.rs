@@ -1,0 +1,277 @@
+//! Commands that change a channel: `create`, `topic` and `delete`.
+//!
+//! Each command is one transaction. Ownership and usage are checked inside the transaction, because
+//! the cache may be stale.
+
+use crate::operations::context::{reply_done, spawn_then, no_such_channel, validate_short_text, RequestContext, Call, Caller, Outcome, Result, Server};
+use crate::operations::auth::ownership::{check_unused_then, ChannelPrivileges};
+use crate::engine::ChannelChange;
+use crate::config::retention;
+use crate::store::to_stored_retention;
+use hubbub_hub::quota::{exceeded, Lease, Resource, Tenant};
+use hubbub_hub::quota::memory;
+use hubbub_hub::{Hub, Now, Retention, Timestamp};
+use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use hubbub_shared::protocol::limits::{MAX_CREATED_CHANNELS, MAX_CREATED_PER_TENANT, MAX_PERMANENT_CHANNELS, MIN_RETENTION};
+use hubbub_shared::names::{validate_channel_name, is_system_channel};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::{Reply, TopicReply};
+use hubbub_store::repository::channels::{self, Metadata, StoredChannel, Topic};
+use hubbub_store::{Error, Sql};
+use std::future::Future;
+
+/// A request to make a channel permanent, and to change its settings.
+#[derive(Default)]
+pub struct ChannelUpdate {
+    /// The new topic. An empty string removes the topic.
+    pub topic: Option<String>,
+    /// The new retention. `Some(None)` removes it, unless a rule covers the channel.
+    pub retention: Option<Option<Retention>>,
+    /// Whether no server has messages of the channel in memory. If the database has none either, the caller becomes its owner.
+    pub is_unused: bool,
+    /// Whether to fail with `no-such-channel` instead of creating the channel.
+    pub must_exist: bool,
+}
+
+pub(crate) fn create(call: Call<'_>) -> Result<Outcome> {
+    let name = call.command.required("channel")?;
+    let name = validate_channel_name(&name)?.to_owned();
+    reject_system_channel(&name, "create")?;
+    let topic = call.command.text("topic")?.map(|t| validate_short_text(&t, "a topic")).transpose()?;
+    let retention = match call.command.text("keep")?.as_deref() {
+        None => None,
+        Some("none") => Some(None),
+        Some(time) => Some(Some(retention::parse(time).map_err(ProtocolError::bad_argument)?)),
+    };
+    call.server.engine()?;
+
+    check_unused_then(call.into_context(), name.clone(), move |ctx, is_unused| {
+        let update = ChannelUpdate { topic, retention, is_unused, must_exist: false };
+        let committed = ctx.server.update_channel(Some(ctx.caller), &name, update, ctx.turn.now)?;
+        spawn_then(ctx, committed, move |_, previous| {
+            let is_new = !previous?.metadata.is_permanent;
+            reply_done(if is_new { format!("created {name}") } else { format!("{name} exists already") })
+        })
+    })
+}
+
+pub(crate) fn topic(call: Call<'_>) -> Result<Outcome> {
+    let (server, name) = (call.server, call.command.required("channel")?);
+    let name = validate_channel_name(&name)?.to_owned();
+    let Some(text) = call.command.text("topic")? else { return topic_reply(&server.hub, name) };
+    let topic = Some(validate_short_text(&text, "a topic")?);
+    reject_system_channel(&name, "set the topic of")?;
+    call.caller.authorize(Permission::Write, SubjectKind::Channel, &name, &server.access)?;
+
+    let update = ChannelUpdate { topic, must_exist: true, ..ChannelUpdate::default() };
+    let committed = server.update_channel(Some(call.caller), &name, update, call.turn.now)?;
+    spawn_then(call.into_context(), committed, |ctx, previous| topic_reply(&ctx.server.hub, previous?.name))
+}
+
+fn topic_reply(hub: &Hub, channel: String) -> Result<Outcome> {
+    if hub.channels.find(&channel).is_none() && !hub.channels.metadata.is_permanent(&channel) {
+        return Err(no_such_channel(&channel));
+    }
+    let topic = hub.channels.metadata.topic(&channel);
+    Ok(Outcome::Reply(Reply::Topic(TopicReply {
+        channel,
+        set_by: topic.as_ref().map(|topic| topic.by.clone()),
+        set_at: topic.as_ref().map(|topic| Timestamp::from_unix_ms(topic.at_ms).to_string()),
+        topic: topic.map(|topic| topic.text).unwrap_or_default(),
+    })))
+}
+
+pub(crate) fn delete(call: Call<'_>) -> Result<Outcome> {
+    let name = call.command.required("channel")?;
+    let name = validate_channel_name(&name)?.to_owned();
+    reject_system_channel(&name, "delete")?;
+    let ctx = call.into_context();
+    let RequestContext { server, caller, .. } = ctx;
+    let privileges = ChannelPrivileges::of(server, caller, &name);
+    let is_in_memory = server.hub.channels.find(&name).is_some();
+
+    let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| {
+        let name = &stored.name;
+        if !is_in_memory && !stored.is_used() {
+            return Ok(Err(no_such_channel(name)));
+        }
+        if let Err(error) = privileges.check_owner(&stored.metadata, "delete it") {
+            return Ok(Err(error));
+        }
+        // The deletion cascades to rows that other users may own.
+        if !privileges.is_trusted && channels::has_pending_work(sql, name)? {
+            let message =
+                format!("{name} has schedules, jobs or a retained message, so only an admin can delete it");
+            return Ok(Err(ProtocolError::new(Code::NotAllowed, message)));
+        }
+        Ok(Ok(ChannelChange::Delete))
+    };
+    let (engine, tenant) = (server.engine()?.clone(), server.tenant_of(caller));
+    let committed = server.channel_sync.clone().commit(engine, tenant.id, name, plan);
+    spawn_then(ctx, committed, |_, previous| reply_done(format!("deleted {}", previous?.name)))
+}
+
+impl Server {
+    /// Makes a channel permanent and changes its settings. The future resolves to the channel's
+    /// previous state.
+    ///
+    /// If `caller` is `None`, the hub itself makes the change. Write access to the channel is not
+    /// checked here.
+    ///
+    /// # Errors
+    /// `not-allowed`, `too-many`, `no-such-channel` or `storage`, immediately or from the future.
+    pub fn update_channel(
+        &self,
+        caller: Option<&Caller>,
+        name: &str,
+        update: ChannelUpdate,
+        now: Now,
+    ) -> Result<impl Future<Output = Result<StoredChannel>> + Send + 'static> {
+        let (engine, channels) = (self.engine()?.clone(), &self.hub.channels);
+        let tenant = caller.map(|caller| self.tenant_of(caller)).unwrap_or_default();
+        if !update.must_exist {
+            // Fail early if this server has no capacity for the channel.
+            channels.open_for_publish(name, 0, || tenant, now)?;
+        }
+
+        let plan = UpdatePlan {
+            update,
+            privileges: caller.map_or(ChannelPrivileges::OPERATOR, |caller| ChannelPrivileges::of(self, caller, name)),
+            author: caller.map_or(self.hub.name.as_str(), |caller| caller.name.as_str()).to_owned(),
+            now_ms: now.unix_ms,
+            tenant,
+            reservation: self.reserve_channel(tenant, name, now),
+            permanent_count: channels.metadata.permanent_count(),
+            is_in_memory: channels.find(name).is_some(),
+            rule: channels.history.rule(name),
+            min_bytes: self.hub.limits.history_bytes as u64,
+        };
+        let plan = move |sql: &mut dyn Sql, stored: &StoredChannel| plan.run(sql, stored);
+        Ok(self.channel_sync.clone().commit(engine, tenant.id, name.to_owned(), plan))
+    }
+
+    /// Reserves this server's resources for one more permanent channel.
+    fn reserve_channel(&self, tenant: Tenant, name: &str, now: Now) -> Result<Lease> {
+        if self.hub.channels.metadata.permanent_count() >= MAX_PERMANENT_CHANNELS {
+            let message = format!("the hub has reached its limit of {MAX_PERMANENT_CHANNELS} permanent channels");
+            return Err(ProtocolError::new(Code::TooMany, message));
+        }
+        if !memory::may_hold(0) {
+            return Err(memory::exhausted_error());
+        }
+        self.quotas.for_tenant(tenant, now.instant).acquire_shared(Resource::Channels, name)
+    }
+}
+
+/// A [`ChannelUpdate`] together with the server and caller state that its transaction needs.
+struct UpdatePlan {
+    update: ChannelUpdate,
+    privileges: ChannelPrivileges,
+    author: String,
+    now_ms: i64,
+    tenant: Tenant,
+    /// Held until the cache has charged the channel to its tenant. Needed only if the channel is
+    /// not yet permanent.
+    reservation: Result<Lease>,
+    permanent_count: usize,
+    is_in_memory: bool,
+    rule: Option<Retention>,
+    /// The smallest retention size that a non-admin may set, in bytes.
+    min_bytes: u64,
+}
+
+impl UpdatePlan {
+    fn run(
+        &self,
+        sql: &mut dyn Sql,
+        stored: &StoredChannel,
+    ) -> std::result::Result<Result<ChannelChange>, Error> {
+        let metadata = self.updated_metadata(stored);
+        if metadata.is_err() || stored.metadata.is_permanent {
+            return Ok(metadata.map(ChannelChange::Put));
+        }
+        let usage = match &self.privileges.identity {
+            Some(identity) => Some(channels::usage(sql, &self.tenant.to_string(), identity)?),
+            None => None,
+        };
+        Ok(self.check_quota(usage).and(metadata).map(ChannelChange::Put))
+    }
+
+    /// Authorizes the update and returns the channel's new metadata.
+    fn updated_metadata(&self, stored: &StoredChannel) -> Result<Metadata> {
+        let UpdatePlan { update, privileges, .. } = self;
+        if update.must_exist && !self.is_in_memory && !stored.is_used() {
+            return Err(no_such_channel(&stored.name));
+        }
+
+        let mut metadata = Metadata { is_permanent: true, ..stored.metadata.clone() };
+        let is_unused =
+            update.is_unused && !stored.is_used() && (self.rule.is_none() || privileges.is_trusted);
+        if is_unused {
+            metadata.owner = privileges.identity.clone();
+        }
+        if !stored.metadata.is_permanent && !privileges.is_admin() {
+            metadata.tenant = Some(self.tenant.to_string());
+        }
+        if let Some(text) = update.topic.clone() {
+            metadata.topic = (!text.is_empty()).then(|| Topic { text, by: self.author.clone(), at_ms: self.now_ms });
+        }
+
+        let rule = self.rule.map(to_stored_retention);
+        metadata.retention = metadata.retention.or(rule);
+        // Setting the current retention again is a no-op, so that `create` is idempotent.
+        let is_change = |requested: &Option<Retention>| requested.is_none() || requested.map(to_stored_retention) != metadata.retention;
+        if let Some(requested) = update.retention.filter(is_change) {
+            if !privileges.is_trusted {
+                if !is_unused {
+                    privileges.check_owner(&stored.metadata, "change its retention")?;
+                }
+                self.check_minimum(requested.unwrap_or_default())?;
+            }
+            if privileges.is_admin() {
+                // Clear the owner, who could otherwise undo the admin's change.
+                metadata.owner = None;
+            }
+            metadata.retention = requested.map(to_stored_retention).or(rule);
+        }
+        Ok(metadata)
+    }
+
+    /// Rejects a retention that is short enough to erase the messages of other users.
+    fn check_minimum(&self, Retention { seconds, bytes }: Retention) -> Result<()> {
+        let min_bytes = self.min_bytes;
+        if seconds.is_some_and(|seconds| seconds < MIN_RETENTION.as_secs())
+            || bytes.is_some_and(|bytes| bytes < min_bytes)
+        {
+            let message = format!("only an admin can set a retention below one day or {min_bytes} bytes");
+            return Err(ProtocolError::new(Code::NotAllowed, message));
+        }
+        Ok(())
+    }
+
+    /// Checks that the caller may create another channel. `usage` is the result of
+    /// [`channels::usage`], or `None` for an admin.
+    fn check_quota(&self, usage: Option<(usize, usize)>) -> Result<()> {
+        self.reservation.as_ref().map_err(ProtocolError::clone)?;
+        let Some((charged, owned)) = usage else { return Ok(()) };
+        if self.privileges.is_anonymous && owned >= MAX_CREATED_CHANNELS {
+            let message = format!("you have created {MAX_CREATED_CHANNELS} channels; delete some first");
+            return Err(ProtocolError::new(Code::TooMany, message));
+        }
+        if charged >= MAX_CREATED_PER_TENANT
+            || !self.tenant.may_hold(charged + 1, self.permanent_count, MAX_PERMANENT_CHANNELS)
+        {
+            return Err(exceeded("created channels"));
+        }
+        Ok(())
+    }
+}
+
+/// Rejects system channels. `action` is the verb for the error message.
+fn reject_system_channel(channel: &str, action: &str) -> Result<()> {
+    if is_system_channel(channel) {
+        let message = format!("cannot {action} a channel that starts with $: these are reserved for the hub");
+        return Err(ProtocolError::new(Code::NotAllowed, message));
+    }
+    Ok(())
+}

@@ -1,0 +1,550 @@
+//! The context in which commands run, and helpers for commands that cannot reply immediately.
+//!
+//! Such a command can run incrementally over several turns, wait for a task, or scatter-gather a
+//! request to peers.
+
+pub(crate) mod suspended;
+pub(crate) mod task;
+
+use super::auth::passwords::PasswordVerifier;
+use self::task::ClientTask;
+use crate::auth::{AccessControl, Visibility};
+use crate::cluster::rpc::lists::{self, Listing, Merge};
+use crate::cluster::rpc::PeerRequest;
+use crate::cluster::ServerManager;
+use crate::engine::schedules::Schedules;
+use crate::engine::{AclSync, ChannelSync, Engine, Inboxes};
+use crate::services::pool::{WorkerPool, Priority};
+use crate::services::{GatheredResponses, GatherTargets, GatherOutcome, Lookup, GatherRequest, ReplyTo, Services};
+use crate::store::Store;
+use event_listener::Event;
+use hubbub_hub::quota::{Quotas, RateLimiter, WindowQuota};
+use hubbub_hub::outbox::format;
+use hubbub_hub::{random_name, TurnContext, Client, CommitReceipt, CloseReason, Hub, Login, Now, Principal};
+use hubbub_shared::protocol::access::{SubjectKind, Permission};
+use hubbub_shared::protocol::command::{Command, Value};
+use hubbub_shared::duration;
+use hubbub_shared::encoding::{Outgoing, Payload};
+use hubbub_shared::protocol::limits::{Limits, MAX_TOKENS_PER_DAY};
+use hubbub_shared::names::{quote, ClientName};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_shared::protocol::reply::{Done, Reply};
+use parking_lot::Mutex;
+use std::future::Future;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+/// Maximum size of a line or frame from a client that must still log in, in bytes. Passwords are at
+/// most 1,000 bytes.
+const MAX_PRE_LOGIN_BYTES: usize = 4 << 10;
+
+/// The components of a server that protocols and commands operate on.
+pub struct Server {
+    /// Clients, channels and subscriptions.
+    pub hub: Arc<Hub>,
+    /// Registered services and pending requests.
+    pub services: Arc<Services>,
+    /// Cluster membership and links to peers.
+    pub cluster: Arc<ServerManager>,
+    /// Authentication and authorization.
+    pub access: Arc<AccessControl>,
+    /// The resources that each tenant holds.
+    pub quotas: Arc<Quotas>,
+    /// Limits the number of tokens that each account creates per day.
+    pub(super) token_quota: WindowQuota,
+    /// Commits ACL changes, and applies those made by peers.
+    pub acl: Arc<AclSync>,
+    /// Commits changes to channel metadata, and applies those made by peers.
+    pub channel_sync: Arc<ChannelSync>,
+    /// Delivers offline direct messages.
+    pub inboxes: Arc<Inboxes>,
+    /// The password verifier and login throttle.
+    pub passwords: PasswordVerifier,
+    /// A dedicated thread for rendering templates, so that notifications do not wait behind other
+    /// work.
+    pub templates: WorkerPool,
+    /// The database, or `None` if the server keeps everything in memory.
+    pub store: Option<Arc<Store>>,
+    engine: Option<Engine>,
+    schedules: OnceLock<Schedules>,
+    /// Notified when a drain is requested.
+    pub drain_requested: Event,
+    drain_timeout: Mutex<Option<Duration>>,
+    /// The reduced limits for clients that must log in before they can do anything else.
+    pre_login_limits: Limits,
+}
+
+impl Server {
+    pub fn new(
+        hub: Arc<Hub>,
+        services: Arc<Services>,
+        cluster: Arc<ServerManager>,
+        store: Option<Arc<Store>>,
+    ) -> Server {
+        let Limits { max_line, max_frame, .. } = hub.limits;
+        let (max_line, max_frame) = (max_line.min(MAX_PRE_LOGIN_BYTES), max_frame.min(MAX_PRE_LOGIN_BYTES));
+        services.set_authorizer(super::services::authorizer(cluster.access.clone()));
+        let quotas = Quotas::new(hub.limits.clone(), cluster.access.quota);
+        Server {
+            pre_login_limits: Limits { max_line, max_frame, max_packet: max_frame, ..hub.limits.clone() },
+            channel_sync: ChannelSync::new(hub.clone(), cluster.clone(), quotas.clone()).into(),
+            quotas,
+            token_quota: WindowQuota::new(MAX_TOKENS_PER_DAY, Duration::from_secs(86_400)),
+            acl: AclSync::new(cluster.clone()).into(),
+            inboxes: Arc::default(),
+            passwords: PasswordVerifier::default(),
+            templates: WorkerPool::new(Priority::Normal),
+            schedules: OnceLock::new(),
+            engine: store.clone().map(|store| Engine { store, hints: cluster.peers.hints.clone() }),
+            hub,
+            services,
+            access: cluster.access.clone(),
+            cluster,
+            store,
+            drain_requested: Event::new(),
+            drain_timeout: Mutex::default(),
+        }
+    }
+
+    /// Marks the store as private to this server. Commands that need shared state are then
+    /// rejected.
+    pub fn without_shared_state(self) -> Server {
+        Server { engine: None, ..self }
+    }
+
+    /// Returns the interface to the state that all servers share.
+    ///
+    /// # Errors
+    /// `storage` if the servers share no database.
+    pub fn engine(&self) -> Result<&Engine> {
+        let message =
+            "this operation requires a shared database, but the cluster runs with --store memory; use --store postgres://…";
+        self.engine.as_ref().ok_or_else(|| ProtocolError::new(Code::Storage, message))
+    }
+
+    /// Returns the scheduled messages of the hub. Fails like [`Server::engine`].
+    pub fn schedules(&self) -> Result<&Schedules> {
+        self.engine().map(|engine| self.schedules.get_or_init(|| Schedules::new(engine)))
+    }
+
+    /// Returns the limits that apply to a caller. Clients that must still log in get smaller
+    /// buffers.
+    pub fn limits_for(&self, caller: &Caller) -> &Limits {
+        let is_authenticated = caller.login.as_ref().is_some_and(|login| login.is_authenticated());
+        if is_authenticated || self.access.has_any_permission(None, None) {
+        &self.hub.limits
+        } else {
+        &self.pre_login_limits
+        }
+    }
+
+    /// Requests a drain, after which the server stops within `timeout`.
+    pub fn request_drain(&self, timeout: Duration) {
+        self.drain_timeout.lock().get_or_insert(timeout);
+        self.cluster.set_leaving();
+        self.drain_requested.notify(usize::MAX);
+    }
+
+    /// Returns the time within which the server must stop, if a drain was requested.
+    pub fn drain_timeout(&self) -> Option<Duration> {
+        *self.drain_timeout.lock()
+    }
+
+    /// Closes all clients with a hint about when and where to reconnect. The delays are jittered to
+    /// avoid a thundering herd.
+    ///
+    /// If `skip_busy` is set, clients that are waiting for a reply or owe one remain connected, and
+    /// the caller should repeat the call as replies arrive. Otherwise their pending requests fail.
+    pub fn drain_clients(&self, skip_busy: bool, turn: &mut TurnContext) {
+        let Server { hub, services, cluster, .. } = self;
+        hub.begin_drain(turn);
+        if !skip_busy {
+            services.fail_all(&hub.draining_error(), hub, turn);
+        }
+
+        for client in hub.clients.all() {
+            if skip_busy && (services.is_busy(&client) || hub.groups.deliveries.has_in_flight(&client)) {
+                continue;
+            }
+
+            let alternatives = cluster.drain_targets();
+            // Clients can reconnect sooner if another server is available.
+            let (advice, retry_ms) = match alternatives.first() {
+                Some(addr) => (format!("go on at {addr}"), fastrand::u64(0..200)),
+                None => ("come back in a moment".to_owned(), fastrand::u64(200..1500)),
+            };
+            let notice = format!("{} is about to stop; {advice}", hub.name);
+            hub.send(&client, &Outgoing::Notice("drain", &notice), 0, turn);
+            hub.close(&client, CloseReason::Reconnect(hub.draining_error(), retry_ms, alternatives), turn);
+        }
+    }
+}
+
+/// The identity on whose behalf a command runs.
+pub struct Caller {
+    /// The display name.
+    pub name: ClientName,
+    /// The login, if the caller has one.
+    pub login: Option<Arc<Login>>,
+    /// The connection, or `None` for deferred work such as a scheduled message.
+    pub client: Option<Arc<Client>>,
+    /// The rate limiter that the caller's messages are charged to, if any.
+    pub rate: Option<Arc<RateLimiter>>,
+    /// Preserves the order of the caller's durable publishes across failed commits, if it has opted
+    /// in.
+    pub fence: Option<CommitReceipt>,
+}
+
+impl Caller {
+    /// Creates a caller from the current state of a connection.
+    pub fn new(client: Arc<Client>) -> Caller {
+        Caller {
+            name: client.name(),
+            login: client.login(),
+            rate: client.rate_limiter(),
+            client: Some(client),
+            fence: None,
+        }
+    }
+
+    /// Creates the caller for deferred work, such as a schedule or an MQTT will, when that work
+    /// runs.
+    ///
+    /// If an account has reserved `name` in the meantime, the caller falls back to its default
+    /// name.
+    ///
+    /// # Errors
+    /// `not-allowed` if the principal was revoked.
+    pub fn deferred(name: ClientName, login: Arc<Login>, access: &AccessControl, now_ms: i64) -> Result<Caller> {
+        access.check_not_revoked(&login.principal, now_ms)?;
+        let name = match access.check_name(&name, Some(&login)) {
+            Ok(_) => name,
+            Err(error) => default_name(&login.principal).ok_or(error)?,
+        };
+        Ok(Caller { name, login: Some(login), client: None, rate: None, fence: None })
+    }
+
+    /// Returns the identity that the caller acts under.
+    pub fn principal(&self) -> &Principal {
+        self.login.as_ref().map_or(&Principal::Anonymous, |login| &login.principal)
+    }
+
+    /// Returns `true` if the caller uses the native text protocol.
+    pub fn uses_text_protocol(&self) -> bool {
+        self.client.as_ref().is_some_and(|client| *client.format() == format::TEXT)
+    }
+
+    /// Reloads the name, login and rate limiter from the connection, for example after a login.
+    pub fn refresh(&mut self) {
+        if let Some(client) = &self.client {
+            self.name = client.name();
+            self.login = client.login();
+            self.rate = client.rate_limiter();
+        }
+    }
+
+    /// Charges outgoing messages to the caller's rate limit, if it has one. Fails with
+    /// `rate-limited` if the limit is exceeded.
+    #[inline]
+    pub fn charge_rate_limit(&self, messages: usize, bytes: impl FnOnce() -> usize, now: Now) -> Result<()> {
+        match &self.rate {
+            Some(rate) => rate.try_acquire(messages as u64, bytes() as u64, now.instant),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the largest number of messages that may be charged to the rate limit in one batch.
+    #[inline]
+    pub(super) fn max_batch_len(&self) -> usize {
+        self.rate.as_ref().map_or(usize::MAX, |rate| rate.max_batch_len())
+    }
+
+    /// Checks that the caller has `permission` on a channel, a service or a user.
+    pub fn authorize(&self, permission: Permission, kind: SubjectKind, name: &str, access: &AccessControl) -> Result<()> {
+        access.authorize(self.login.as_deref(), self.client.as_deref(), permission, kind, name)
+    }
+
+    /// Returns the caller's connection. Fails with `not-allowed` if it has none.
+    pub fn client(&self) -> Result<&Arc<Client>> {
+        let message = "this operation requires an open connection";
+        self.client.as_ref().ok_or_else(|| ProtocolError::new(Code::NotAllowed, message))
+    }
+}
+
+/// Returns the name of a principal's account, or a generated name if it has no account.
+pub(super) fn default_name(principal: &Principal) -> Option<ClientName> {
+    principal.account().map_or_else(random_name, |account| ClientName::parse(&account.name).ok())
+}
+
+/// One invocation of a command.
+pub struct Call<'a> {
+    pub server: &'a Server,
+    pub caller: &'a mut Caller,
+    pub command: &'a Command<'a>,
+    pub turn: &'a mut TurnContext,
+}
+
+impl<'a> Call<'a> {
+    /// Drops the command's arguments, keeping only the context that is needed to reply.
+    pub fn into_context(self) -> RequestContext<'a> {
+        RequestContext { server: self.server, caller: self.caller, id: self.command.id, turn: self.turn }
+    }
+}
+
+impl<'a> From<Call<'a>> for RequestContext<'a> {
+    fn from(call: Call<'a>) -> RequestContext<'a> {
+        call.into_context()
+    }
+}
+
+/// The context that is needed to continue a command and reply to it.
+pub struct RequestContext<'a> {
+    pub server: &'a Server,
+    pub caller: &'a Caller,
+    /// The command's id, which its reply echoes.
+    pub id: Option<&'a str>,
+    pub turn: &'a mut TurnContext,
+}
+
+/// The result of a command.
+pub enum Outcome {
+    /// The command is complete.
+    Reply(Reply),
+    /// The reply will be sent asynchronously on the caller's connection.
+    Deferred,
+    /// The command is incomplete. The continuation must be called in later turns until it finishes,
+    /// before the caller's next command runs.
+    Suspended(Continuation),
+}
+
+/// The remainder of a suspended command. Returns `None` when it has to yield or wait, and the
+/// result when it completes.
+pub type Continuation = Box<dyn FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync>;
+
+/// The result of an operation.
+pub type Result<T> = std::result::Result<T, ProtocolError>;
+
+/// Returns a reply without data. Clients of the text protocol receive `text`.
+pub fn reply_done(text: impl Into<String>) -> Result<Outcome> {
+    Ok(Outcome::Reply(Reply::Done(Done { summary: text.into() })))
+}
+
+/// Runs `work` now and, if it returns `None`, again in later turns until it returns a result.
+pub fn run_incrementally<'a>(
+    ctx: impl Into<RequestContext<'a>>,
+    mut work: impl FnMut(RequestContext<'_>) -> Option<Result<Outcome>> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    work(ctx.into()).unwrap_or_else(|| Ok(Outcome::Suspended(Box::new(work))))
+}
+
+/// Spawns `future`, and completes the command by calling `finish` with its output.
+///
+/// The caller's next command waits until then. If the caller disconnects, the task still runs to
+/// completion, but `finish` is not called. The caller's permissions may have changed by the time
+/// `finish` runs.
+pub fn spawn_then<T: Send + 'static>(
+    ctx: RequestContext<'_>,
+    future: impl Future<Output = T> + Send + 'static,
+    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let task = ClientTask::detached(ctx.caller.client()?, future);
+    Ok(suspend_until(move || task.take(), finish))
+}
+
+/// Suspends a command until `poll` returns a value, and then completes it with `finish`.
+fn suspend_until<T>(
+    poll: impl Fn() -> Option<T> + Send + Sync + 'static,
+    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+) -> Outcome {
+    let mut finish = Some(finish);
+    Outcome::Suspended(Box::new(move |ctx| {
+        let value = poll()?;
+        // A draining server waits for this counter to change.
+        ctx.server.hub.counters.replies.add(1);
+        Some(finish.take()?(ctx, value))
+    }))
+}
+
+/// Sends a request to `targets`, and builds the reply from their responses. Replies immediately if
+/// there are no targets.
+pub fn scatter_gather(
+    ctx: RequestContext<'_>,
+    request: &PeerRequest,
+    targets: GatherTargets,
+    finish: impl FnOnce(GatheredResponses<'_>) -> Result<Reply> + Send + 'static,
+) -> Result<Outcome> {
+    let lookup = targets.lookup.filter(|_| ctx.server.services.archive.get().is_some());
+    let targets = GatherTargets { lookup, ..targets };
+    if targets.is_empty() {
+        let RequestContext { server, turn, .. } = ctx;
+        let responses = GatheredResponses { hub: &server.hub, responses: Vec::new(), missing: targets.missing, turn };
+        return finish(responses).map(Outcome::Reply);
+    }
+
+    let json = serde_json::to_string(request).map_err(|e| ProtocolError::new(Code::Internal, e.to_string()))?;
+    let timeout = request.timeout(ctx.server.cluster.peer_timeout);
+    send_peer_request(ctx, &json, targets, timeout, |responses| finish(responses).map(GatherOutcome::Reply))?;
+    Ok(Outcome::Deferred)
+}
+
+/// Like [`scatter_gather`], for a command that continues afterwards.
+///
+/// `collect` reduces the responses that arrive within `timeout`, and `finish` receives its result.
+/// The caller's next command waits.
+pub fn scatter_gather_then<T: Send + 'static>(
+    ctx: RequestContext<'_>,
+    request: &PeerRequest,
+    targets: GatherTargets,
+    timeout: Duration,
+    collect: impl FnOnce(GatheredResponses<'_>) -> T + Send + 'static,
+    finish: impl FnOnce(RequestContext<'_>, T) -> Result<Outcome> + Send + Sync + 'static,
+) -> Result<Outcome> {
+    let request = serde_json::to_string(request).expect("peer requests serialize to JSON");
+    let output = Arc::new(Mutex::new(None));
+    let slot = output.clone();
+    send_peer_request(ctx, &request, targets, timeout, move |responses| {
+        let value = collect(responses);
+        *slot.lock() = Some(value);
+        Ok(GatherOutcome::Deferred)
+    })?;
+    Ok(suspend_until(move || output.lock().take(), finish))
+}
+
+fn send_peer_request(
+    ctx: RequestContext<'_>,
+    request: &str,
+    targets: GatherTargets,
+    timeout: Duration,
+    finish: impl FnOnce(GatheredResponses<'_>) -> Result<GatherOutcome> + Send + 'static,
+) -> Result<()> {
+    let RequestContext { server, caller, id, turn } = ctx;
+    let reply_to = ReplyTo::Client(caller.client()?.clone(), id.map(Into::into));
+    let finish = Box::new(finish);
+    server.services.scatter_gather(&server.hub, GatherRequest { query: request, targets, timeout, reply_to, on_complete: finish }, turn);
+    Ok(())
+}
+
+/// Replies with the local list, merged with those of all peers if `include_peers` is set, and with
+/// the result of the database `lookup`, if any.
+///
+/// Fails with `no-such-channel` if the list is for a channel that exists on no server.
+pub fn gather_list<L: Merge + Default>(
+    call: Call<'_>,
+    request: PeerRequest,
+    local: impl FnOnce(Visibility) -> Listing<L>,
+    include_peers: bool,
+    mut lookup: Option<Lookup>,
+) -> Result<Outcome> {
+    let mut local = local(Visibility::new(&call.server.access, call.caller.login.clone()));
+    run_incrementally(call, move |ctx| {
+        let list = local(&ctx.server.hub, &ctx.server.services, ctx.turn)?;
+        let targets = if include_peers { ctx.server.cluster.all_targets() } else { GatherTargets::default() };
+        let targets = GatherTargets { lookup: lookup.take(), ..targets };
+        Some(merge_lists(ctx, request.clone(), list, targets, |_| {}))
+    })
+}
+
+/// Like [`gather_list`], for a local list that is already complete. `adjust` post-processes the
+/// merged list.
+pub(super) fn merge_lists<L: Merge + Default>(
+    ctx: RequestContext<'_>,
+    request: PeerRequest,
+    mut list: Option<L>,
+    targets: GatherTargets,
+    adjust: impl FnOnce(&mut L) + Send + 'static,
+) -> Result<Outcome> {
+    let (limit, channel) = (request.limit(), request.channel().map(str::to_owned));
+    let client = ctx.caller.client.clone();
+    let visibility = Visibility::new(&ctx.server.access, ctx.caller.login.clone());
+    let request = request.filtered(&visibility);
+
+    scatter_gather(ctx, &request, targets, move |mut gathered| {
+        let mut errors = gathered.responses.iter().filter_map(|response| response.as_ref().err());
+        // A list from memory alone may be incomplete, because the database also holds messages from
+        // earlier incarnations and from peers.
+        if let Some(error) = errors.find(|error| error.code == Code::Storage) {
+            return Err(error.clone());
+        }
+
+        for response in gathered.responses.iter().flatten() {
+            if let Err(error) = lists::merge(&mut list, response) {
+                log::warn!("cannot decode a partial list: {error}");
+                gathered.missing.push(gathered.hub.name.clone());
+            }
+        }
+
+        // This server's ACLs are authoritative: those of another server may lag behind.
+        if let Some(list) = &mut list {
+            // Read access to a channel includes seeing its subscribers.
+            let is_subscriber = |kind| kind == SubjectKind::Person && channel.is_some();
+            list.retain(&|kind, name| is_subscriber(kind) || visibility.includes(kind, name));
+        }
+
+        match (list, channel) {
+            (None, Some(channel)) if gathered.missing.is_empty() => Err(no_such_channel(&channel)),
+            (list, _) => {
+                let mut list = list.unwrap_or_default();
+                adjust(&mut list);
+                let max_bytes = client.map_or(usize::MAX, |client| {
+                    client.outbox.reply_capacity().max(list.min_bytes().min(client.outbox.max_reply_size()))
+                });
+                list.finish(limit, max_bytes, gathered.missing);
+                Ok(list.reply())
+            }
+        }
+    })
+}
+
+/// Sends `reply` once all linked peers have applied the caller's new subscription or service.
+///
+/// The wait for slow peers is bounded. If the caller misses messages from such a peer, it receives
+/// a notice later.
+pub fn reply_after_sync(ctx: RequestContext<'_>, reply: Reply) -> Result<Outcome> {
+    let (cluster, client) = (ctx.server.cluster.clone(), ctx.caller.client()?.clone());
+    let targets = GatherTargets { missing: Vec::new(), ..cluster.all_targets() };
+    if !targets.servers.is_empty() {
+        cluster.peers.replicate_changes(&ctx.server.hub, ctx.turn);
+    }
+    scatter_gather(ctx, &PeerRequest::Sync, targets, move |gathered| {
+        cluster.peers.mark_unconfirmed(&gathered.missing, &client, gathered.turn.now);
+        Ok(reply)
+    })
+}
+
+/// Returns the error for a channel that exists on no server.
+pub fn no_such_channel(name: &str) -> ProtocolError {
+    let message = format!("channel {} does not exist; create it with subscribe or create", quote(name));
+    ProtocolError::new(Code::NoSuchChannel, message)
+}
+
+/// Parses an RFC 3339 time, or a duration relative to `now_ms`, into milliseconds since the Unix
+/// epoch.
+///
+/// `sign` is 1 if a duration points to the future, and -1 if it points to the past.
+pub(super) fn parse_time(text: &str, now_ms: i64, sign: i64) -> Option<i64> {
+    if let Ok(time) = chrono::DateTime::parse_from_rfc3339(text) {
+        return Some(time.timestamp_millis());
+    }
+    let offset = duration::parse(text).ok()?;
+    Some(now_ms.saturating_add(sign * i64::try_from(offset.as_millis()).unwrap_or(i64::MAX)))
+}
+
+/// Trims a short stored string, such as a topic, and checks its length. `field` names it in the
+/// error message.
+pub fn validate_short_text(text: &str, field: &str) -> Result<String> {
+    let max = hubbub_shared::protocol::limits::MAX_SHORT_TEXT_BYTES;
+    let text = text.trim();
+    if text.len() > max {
+        let message = format!("{field} must be at most {max} bytes, not {}", text.len());
+        return Err(ProtocolError::new(Code::TooLarge, message));
+    }
+    Ok(text.to_owned())
+}
+
+/// Returns an argument that may be text or any JSON value.
+pub(super) fn payload<'a>(command: &Command<'a>, name: &str) -> Option<Payload<'a>> {
+    command.value(name).map(|value| match value {
+        Value::Text(text) => Payload::Text(text),
+        Value::Json(raw) => Payload::Json(raw),
+    })
+}

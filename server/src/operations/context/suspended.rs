@@ -1,0 +1,97 @@
+//! Suspension and resumption of commands that span several turns.
+
+use super::{RequestContext, Caller, Outcome, Continuation, Server};
+use hubbub_hub::{TurnContext, Client, PendingCommand};
+use hubbub_shared::encoding::Outgoing;
+use hubbub_shared::protocol::error::ProtocolError;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+
+/// The turn budget that formatting an error consumes, excluding the cost of its bytes.
+const ERROR_COST: usize = 2 << 10;
+
+/// A connection's suspended command, if any. The connection's next command must wait until the slot
+/// is empty.
+#[derive(Default)]
+pub struct CommandSlot(Option<Box<SuspendedCommand>>);
+
+struct SuspendedCommand {
+    id: Option<Box<str>>,
+    continuation: Continuation,
+    /// The command can resume once fewer than this many of the client's commands are pending. The
+    /// count includes its own task or peer request.
+    resume_threshold: u32,
+    /// Delays a drain until the command completes.
+    _pending: PendingCommand,
+}
+
+impl Server {
+    /// Sends the error reply to a command.
+    pub fn reject(&self, client: &Arc<Client>, id: Option<&str>, error: &ProtocolError, turn: &mut TurnContext) {
+        turn.consume_budget(ERROR_COST);
+        self.hub.send_error(client, id, error, turn);
+    }
+}
+
+impl CommandSlot {
+    /// Returns `true` if no command is suspended.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Returns `true` if the suspended command is waiting for responses or for outbox capacity.
+    pub fn is_blocked(&self, client: &Client) -> bool {
+        self.0.as_ref().is_some_and(|command| {
+            let pending = client.pending_commands();
+            // `is_drained` re-arms the wake-up, which an earlier drain of the outbox may have
+            // consumed.
+            pending >= command.resume_threshold || !client.is_drained() && client.outbox.is_backlogged()
+        })
+    }
+
+    /// Sends a command's reply, or stores its continuation if it was suspended.
+    pub fn handle_outcome(
+        &mut self,
+        client: &Arc<Client>,
+        id: Option<&str>,
+        outcome: Outcome,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) {
+        match outcome {
+            Outcome::Reply(reply) => {
+                server.hub.send(client, &Outgoing::Ok(id, &reply), 0, turn);
+            }
+            Outcome::Deferred => {}
+            Outcome::Suspended(continuation) => {
+                let (id, _pending) = (id.map(Box::from), PendingCommand::new(client));
+                self.suspend(client, SuspendedCommand { id, continuation, resume_threshold: 0, _pending }.into(), turn);
+            }
+        }
+    }
+
+    /// Stores a command that has used up the turn's budget, or is waiting for responses or for
+    /// outbox capacity.
+    fn suspend(&mut self, client: &Client, mut command: Box<SuspendedCommand>, turn: &TurnContext) {
+        let pending = client.pending_commands();
+        command.resume_threshold = if turn.should_yield() { u32::MAX } else { pending.max(2) };
+        client.awaits_drain.store(true, Ordering::Release);
+        self.0 = Some(command);
+    }
+
+    /// Resumes the suspended command, if any.
+    pub fn resume(&mut self, caller: &mut Caller, server: &Server, turn: &mut TurnContext) {
+        let (Some(mut command), Some(client)) = (self.0.take(), caller.client.clone()) else { return };
+        let SuspendedCommand { id, continuation, .. } = &mut *command;
+        let Some(result) = continuation(RequestContext { server, caller, id: id.as_deref(), turn }) else {
+            return self.suspend(&client, command, turn);
+        };
+
+        // The command may have been a login.
+        caller.refresh();
+        match result {
+            Ok(outcome) => self.handle_outcome(&client, id.as_deref(), outcome, server, turn),
+            Err(error) => server.reject(&client, id.as_deref(), &error, turn),
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Creates the consumer groups that a `subscribe … ack=on` names, before its caller joins them.
+
+use crate::operations::context::{scatter_gather_then, spawn_then, RequestContext, Outcome, Result};
+use crate::cluster::peers::hints::Hint;
+use crate::cluster::rpc::PeerRequest;
+use crate::engine::{Engine, POLL_INTERVAL};
+use crate::rt;
+use crate::services::GatheredResponses;
+use hubbub_hub::groups::{GroupDefinition, GroupKey};
+use hubbub_hub::{Now, Principal};
+use hubbub_shared::protocol::limits::{MAX_CONSUMER_GROUPS, MAX_CONSUMER_GROUPS_PER_ACCOUNT};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::groups::{self, Backfill, Group};
+use hubbub_store::{repository, Error, Sql};
+use std::time::{Duration, Instant};
+
+/// The time within which every server with database access loads a new group.
+const PROPAGATION_DELAY: Duration = POLL_INTERVAL.saturating_mul(2);
+/// The time allowed for peers to load a new group and to flush their non-durable messages for its
+/// backfill.
+const BACKFILL_DELAY: Duration = Duration::from_secs(1);
+/// Maximum number of attempts to write the groups. Only a concurrent change causes a retry.
+const MAX_ATTEMPTS: usize = 3;
+
+/// A callback that subscribes the caller once its groups exist.
+pub(crate) type JoinFn = Box<dyn FnOnce(RequestContext<'_>) -> Result<Outcome> + Send + Sync>;
+
+/// A pending `subscribe … ack=on`.
+pub(crate) struct PendingJoin {
+    pub keys: Vec<GroupKey>,
+    /// The time from which a new group is backfilled with history, in milliseconds since the Unix
+    /// epoch.
+    pub since_ms: Option<i64>,
+    pub join: JoinFn,
+}
+
+/// The groups that one transaction creates or takes over.
+struct CreateGroups {
+    /// Each group, with the cached row that the caller was authorized against.
+    groups: Vec<(GroupKey, Option<GroupDefinition>)>,
+    owner: Option<String>,
+    max_groups: usize,
+    max_owned: usize,
+    since_ms: Option<i64>,
+    /// How far the id clock is ahead of the wall clock, in milliseconds.
+    id_lead_ms: i64,
+}
+
+/// The current rows of the groups in a [`CreateGroups`], and the backfills of the new ones.
+type GroupRows = (Vec<Group>, Vec<Backfill>);
+
+/// Converts a database row. An unparsable owner is replaced by the operator, so that no other
+/// principal gains access.
+pub fn group_definition(Group { queue, name, pattern, owner }: Group) -> GroupDefinition {
+    let owner = owner.map(|owner| serde_json::from_str(&owner).unwrap_or(Principal::Operator));
+    GroupDefinition { id: queue, pattern, name, owner }
+}
+
+impl PendingJoin {
+    /// Authorizes the caller, commits the missing groups and owners, waits until all servers have them, and joins.
+    ///
+    /// # Errors
+    /// `not-allowed` if the caller may not join a group, `too-many` beyond a quota, and `storage`.
+    pub fn run(self, ctx: RequestContext<'_>) -> Result<Outcome> {
+        self.attempt(ctx, MAX_ATTEMPTS)
+    }
+
+    fn attempt(self, ctx: RequestContext<'_>, attempts_left: usize) -> Result<Outcome> {
+        let (server, caller) = (ctx.server, ctx.caller);
+        let (access, login) = (&server.access, caller.login.as_deref());
+        let (engine, has_accounts) = (server.engine()?.clone(), access.has_accounts());
+
+        let mut missing = Vec::new();
+        for key in &self.keys {
+            let group = server.hub.groups.find(key);
+            // Read access suffices to create a group, but not to take over the jobs of one that has lost its owner.
+            if group.is_some() || *caller.principal() == Principal::Anonymous {
+                server.authorize_join(login, key)?;
+            }
+            if group.is_none() || has_accounts && server.group_owner(key).is_none() {
+                missing.push((key.clone(), group.map(|group| group.definition())));
+            }
+        }
+        if missing.is_empty() {
+            return self.propagate(ctx);
+        }
+        if attempts_left == 0 {
+            return Err(ProtocolError::new(Code::Storage, "the group was modified concurrently; try again"));
+        }
+
+        let is_limited = has_accounts && !access.is_admin(login);
+        let owner = has_accounts.then(|| caller.principal().without_credential());
+        let request = CreateGroups {
+            groups: missing,
+            owner: owner.map(|owner| owner.to_json()),
+            // The remaining capacity is reserved for admins.
+            max_groups: if is_limited { MAX_CONSUMER_GROUPS - MAX_CONSUMER_GROUPS_PER_ACCOUNT } else { MAX_CONSUMER_GROUPS },
+            max_owned: if is_limited { MAX_CONSUMER_GROUPS_PER_ACCOUNT } else { usize::MAX },
+            since_ms: self.since_ms,
+            id_lead_ms: server.hub.channels.history.clock_ms(ctx.turn.now.unix_ms)
+                - ctx.turn.now.unix_ms,
+        };
+        let tenant = server.tenant_of(caller).id;
+        spawn_then(ctx, request.commit(engine, tenant), move |ctx, rows| {
+            let hub = &ctx.server.hub;
+            for row in rows? {
+                hub.groups.add(group_definition(row), &hub.channels, ctx.turn)?;
+            }
+            self.attempt(ctx, attempts_left - 1)
+        })
+    }
+
+    /// Sends recently created groups to the linked peers, so that no later publish misses them. If
+    /// a peer does not confirm, waits until it must have polled the database.
+    fn propagate(self, ctx: RequestContext<'_>) -> Result<Outcome> {
+        let (server, now) = (ctx.server, ctx.turn.now.instant);
+        let groups = self.keys.iter().filter_map(|key| server.hub.groups.find(key));
+        let recent: Vec<_> = groups.filter(|group| now < group.added_at + PROPAGATION_DELAY).collect();
+        let targets = server.cluster.all_targets();
+        let polled_at = recent.iter().map(|group| group.added_at + PROPAGATION_DELAY).max();
+        let Some(polled_at) = polled_at.filter(|_| !targets.servers.is_empty() || !targets.missing.is_empty()) else {
+            return (self.join)(ctx);
+        };
+        if !targets.missing.is_empty() {
+            return join_at(polled_at, self.join, ctx);
+        }
+
+        let request = PeerRequest::AddGroups(recent.iter().map(|group| group.definition()).collect());
+        let collect = |gathered: GatheredResponses<'_>| gathered.missing.is_empty() && gathered.responses.iter().all(Result::is_ok);
+        scatter_gather_then(ctx, &request, targets, PROPAGATION_DELAY, collect, move |ctx, is_confirmed| {
+            if is_confirmed {
+                (self.join)(ctx)
+            } else {
+                join_at(polled_at, self.join, ctx)
+            }
+        })
+    }
+}
+
+fn join_at(deadline: Instant, join: JoinFn, ctx: RequestContext<'_>) -> Result<Outcome> {
+    spawn_then(ctx, rt::sleep(deadline.saturating_duration_since(Instant::now())), move |ctx, ()| join(ctx))
+}
+
+impl CreateGroups {
+    /// Commits the groups and returns their current rows. A new group with `since` is backfilled
+    /// with its first page of history, so that its members start with the oldest messages.
+    async fn commit(self, engine: Engine, tenant: u64) -> Result<Vec<Group>> {
+        let (rows, backfills) = engine.store.transact(move |sql| self.write(sql)).await??;
+        engine.hints.announce(Hint::Groups);
+
+        if !backfills.is_empty() {
+            rt::sleep(BACKFILL_DELAY).await;
+            engine.store.flush().await;
+        }
+        for backfill in backfills {
+            // If this fails, the maintenance task of any server resumes the backfill.
+            let _ = engine.advance_backfill(backfill, tenant).await;
+        }
+        Ok(rows)
+    }
+
+    fn write(&self, sql: &mut dyn Sql) -> std::result::Result<Result<GroupRows>, Error> {
+        repository::lock_hub(sql)?;
+        let (mut rows, mut absent, mut ownerless) = (Vec::new(), Vec::new(), Vec::new());
+        for (key, cached) in &self.groups {
+            let Some(row) = groups::find(sql, &key.1, key.0.as_str())? else {
+                absent.push(key);
+                continue;
+            };
+            let stored = group_definition(row.clone());
+            if cached.as_ref().is_some_and(|cached| cached.id == stored.id && cached.owner == stored.owner) {
+                ownerless.push(row);
+            } else {
+                // The caller must be authorized against this row first.
+                rows.push(row);
+            }
+        }
+
+        let owner = self.owner.as_deref();
+        let (total, owned) = groups::count(sql, owner)?;
+        if !absent.is_empty() && total + absent.len() > self.max_groups {
+            let message =
+                format!("the hub already has {total} groups with ack=on; an admin can remove one with group delete");
+            return Ok(Err(ProtocolError::new(Code::TooMany, message)));
+        }
+        if absent.len() + ownerless.len() > self.max_owned.saturating_sub(owned) {
+            let message = format!(
+                "an account may own at most {} groups with ack=on; reuse or delete one of yours",
+                self.max_owned
+            );
+            return Ok(Err(ProtocolError::new(Code::TooMany, message)));
+        }
+
+        for row in ownerless {
+            groups::set_owner(sql, row.queue, owner)?;
+            rows.push(Group { owner: self.owner.clone(), ..row });
+        }
+
+        let now_ms = Now::read().unix_ms + self.id_lead_ms;
+        let mut backfills = Vec::new();
+        for (pattern, name) in absent {
+            let row = groups::create(sql, name, pattern.as_str(), owner, MessageId::hlc_at(now_ms))?;
+            if let Some(since_ms) = self.since_ms {
+                // The range includes the time that the other servers need to load the group.
+                let until = MessageId::hlc_at(now_ms + BACKFILL_DELAY.as_millis() as i64);
+                backfills.push(groups::add_backfill(
+                    sql,
+                    &row,
+                    None,
+                    MessageId::before(since_ms).hlc,
+                    until,
+                )?);
+            }
+            rows.push(row);
+        }
+        Ok(Ok((rows, backfills)))
+    }
+}

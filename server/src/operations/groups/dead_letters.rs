@@ -1,0 +1,111 @@
+//! Dead letters: consumer group jobs that have exhausted their delivery attempts.
+//!
+//! One transaction charges a failed job to its quotas and moves it to a staging queue. Any server
+//! then publishes it to `$dead.GROUP` in the transaction that deletes it, so a crash can neither
+//! lose nor duplicate a dead letter.
+
+use crate::operations::context::{Result, Server};
+use crate::operations::publish::PublishFuture;
+use crate::engine::{Envelope, Failure};
+use hubbub_hub::groups::ConsumerGroup;
+use hubbub_hub::{TurnContext, Principal};
+use hubbub_shared::protocol::limits::MAX_READER_DEAD_LETTER_BYTES;
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::queue::{self, Job, Lease};
+use hubbub_store::repository::{envelope, groups};
+use hubbub_store::{Error, Sql};
+use std::collections::HashSet;
+
+/// The quotas on a group's dead letters, as pairs of a scope and a limit in bytes per 30 days.
+#[derive(Clone, Default)]
+pub struct DeadLetterQuotas(Vec<(String, u64)>);
+
+/// The result of [`DeadLetterQuotas::stage`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StageOutcome {
+    /// The job is queued for publishing.
+    Queued,
+    /// The job exceeded a quota, and was deleted.
+    Discarded,
+    /// The lease was invalid.
+    LeaseLost,
+}
+
+impl DeadLetterQuotas {
+    /// Moves a leased job to the staging queue, if it fits the quotas.
+    pub fn stage(
+        &self,
+        sql: &mut dyn Sql,
+        lease: Lease,
+        failure: &Failure,
+    ) -> std::result::Result<StageOutcome, Error> {
+        let Some((metadata, bytes)) = groups::lock_job(sql, lease)? else { return Ok(StageOutcome::LeaseLost) };
+        let mut fits = true;
+        for (scope, limit) in &self.0 {
+            fits = fits && groups::charge_dead_letter(sql, scope, bytes, *limit)?;
+        }
+
+        match envelope::update(&metadata, |envelope: &mut Envelope| envelope.failure = Some(failure.clone()))
+        {
+            Some(metadata) if fits => groups::dead_letter(sql, lease.job, &metadata).map(|()| StageOutcome::Queued),
+            _ => queue::ack(sql, &[lease]).map(|_| StageOutcome::Discarded),
+        }
+    }
+}
+
+impl Server {
+    /// Returns the owner that a group's usage is charged to, or `None` if the group has no owner or
+    /// belongs to an admin.
+    pub fn charged_owner(&self, group: &ConsumerGroup) -> Option<Principal> {
+        group.owner().filter(|owner| !self.access.is_admin(Some(&self.access.login(owner.clone()))))
+    }
+
+    /// Returns the quotas on a group's dead letters.
+    ///
+    /// An owner with only read access to the group's channels has one small quota for all such
+    /// groups. Groups with the same name share a dead-letter channel, so each of their owners is
+    /// limited to a share that cannot evict the dead letters of the others.
+    pub fn dead_letter_quotas(&self, group: &ConsumerGroup) -> DeadLetterQuotas {
+        let (pattern, name) = &group.key;
+        let Some(owner) = self.charged_owner(group) else {
+            return DeadLetterQuotas::default();
+        };
+
+        let mut quotas = Vec::new();
+        if !self.can_write(&owner, pattern) {
+            quotas.push((owner.namespace(), MAX_READER_DEAD_LETTER_BYTES));
+        }
+        let same_name = self.hub.groups.all().into_iter().filter(|other| other.key.1 == *name);
+        let owners = same_name.map(|other| other.owner()).collect::<HashSet<_>>().len() as u64;
+        let retention = self.hub.channels.retention(&format!("$dead.{name}"));
+        if let Some(bytes) = retention.and_then(|retention| retention.bytes).filter(|_| owners > 1) {
+            // Halved, because the retained dead letters can span two windows of the quota.
+            quotas.push((format!("{}/{name}", owner.namespace()), bytes / owners / 2));
+        }
+        DeadLetterQuotas(quotas)
+    }
+
+    /// Publishes a job of the staging queue, and deletes it in the same transaction.
+    ///
+    /// # Errors
+    /// `internal` if the job is damaged. Other errors are temporary.
+    pub fn publish_dead_letter(&self, job: &Job, turn: &mut TurnContext) -> Result<PublishFuture> {
+        let (Ok((Envelope { from, failure: Some(failure), .. }, mut message)), Some(source)) =
+            (envelope::decode(job), &job.channel)
+        else {
+            return Err(ProtocolError::new(Code::Internal, "the job's database row is corrupt"));
+        };
+        if failure.is_cycle(source, &message.headers) {
+            // The message is already in that channel, and publishing a copy would create a loop.
+            return Ok(self.ack_job(None, Some(job.lease)));
+        }
+        message.headers = failure.add_headers(source, &message.headers);
+
+        let channel = self.hub.channels.open(&format!("$dead.{}", failure.group), turn.now)?;
+        let from = ClientName::parse(&from).or_else(|_| ClientName::parse(&self.hub.name))?;
+        turn.consume_budget(job.payload.len());
+        turn.record_command();
+        self.publish_authorized(&channel, &from, message.item(), Some(job.lease), turn)
+    }
+}

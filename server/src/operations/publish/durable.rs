@@ -1,0 +1,435 @@
+//! Publishing to durable channels.
+//!
+//! A batch is committed to the database before it is delivered and acknowledged. If the commit
+//! fails, no subscriber receives it.
+
+use crate::operations::context::Server;
+use super::enqueue::matching_groups;
+use super::deliver;
+use crate::engine::GroupJob;
+use crate::store::{to_stored_retention, to_stored_record, WriteOp};
+use hubbub_hub::groups::GroupId;
+use hubbub_hub::dedup::{IdempotencyKeys, PublishReceipt};
+use hubbub_hub::channel::tail::LocalPublisher;
+use hubbub_hub::quota::memory;
+use hubbub_hub::{AcceptedBatch, TurnContext, Channel, Client, CommitReceipt, CommitInfo, Hub, Item, Now, RecordBuffer, PendingCommand, PublishOutcome, Publisher, DeliveryScope, Timestamp};
+use hubbub_shared::encoding::{Outgoing, PublishedRef};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::channels;
+use hubbub_store::repository::queue::{self, Lease};
+use hubbub_store::repository::mqtt::sessions::{self, Change, Fence};
+use hubbub_store::{self as store, WriteIntent, Error, Transaction};
+use std::ops::Range;
+use std::sync::Arc;
+
+/// An acknowledgment that is owed to the publisher for one message of a batch.
+#[derive(Clone)]
+pub struct PublishAck {
+    /// The message's index in the batch.
+    pub index: usize,
+    /// The id of the publish command. Text commands have none.
+    pub id: Option<Box<str>>,
+}
+
+/// A batch of messages for a durable channel, as a job for the database writer.
+#[derive(Clone)]
+pub struct DurableBatch {
+    channel: Arc<Channel>,
+    from: ClientName,
+    client: Option<Arc<Client>>,
+    pending: Option<PendingCommand>,
+    echo: bool,
+    messages: RecordBuffer,
+    keys: Vec<IdempotencyKeys<'static>>,
+    acks: Vec<PublishAck>,
+    /// The id of the first message, assigned by the transaction.
+    first_id: MessageId,
+    at: Timestamp,
+    /// The result of the transaction: the batch split into new and duplicate messages.
+    segments: Vec<Segment>,
+    /// The consumer groups for which the transaction has enqueued jobs.
+    groups: Vec<GroupId>,
+    /// A job to acknowledge in the same transaction. Nothing is published if its lease is no longer valid.
+    job: Option<Lease>,
+    /// Changes to the publisher's MQTT session, applied in the same transaction. The batch is
+    /// rejected if the session was taken over.
+    session: Option<(Fence, Vec<Change>)>,
+    fence: Option<CommitReceipt>,
+    /// Receives the result of a single-message batch.
+    result_tx: Option<async_channel::Sender<Result<Option<PublishOutcome>, ProtocolError>>>,
+}
+
+/// Consecutive messages of a batch that are either all new or all duplicates.
+#[derive(Clone)]
+struct Segment {
+    messages: Range<usize>,
+    /// Whether the messages were already committed under the same idempotency keys.
+    is_duplicate: bool,
+    first_seq: u64,
+    first_id: MessageId,
+    /// The position of the preceding durable message.
+    previous_position: u64,
+}
+
+impl DurableBatch {
+    /// Copies `items` into a new batch.
+    pub fn new(
+        channel: &Arc<Channel>,
+        publisher: &Publisher<'_>,
+        from: &ClientName,
+        items: &[Item<'_>],
+        acks: Vec<PublishAck>,
+        at: Timestamp,
+    ) -> DurableBatch {
+        let first_id = MessageId::default();
+        DurableBatch {
+            channel: channel.clone(),
+            from: from.clone(),
+            client: publisher.client.cloned(),
+            pending: publisher.pending_command(),
+            echo: publisher.echo,
+            messages: RecordBuffer::pack(publisher.name, items, first_id, at.unix_ms()),
+            keys: publisher.idempotency_keys.iter().map(IdempotencyKeys::to_owned).collect(),
+            acks,
+            first_id,
+            at,
+            segments: Vec::new(),
+            groups: Vec::new(),
+            job: None,
+            session: None,
+            fence: None,
+            result_tx: None,
+        }
+    }
+
+    /// Makes the batch fail if an earlier batch with the same fence fails.
+    pub fn with_fence(self, fence: Option<CommitReceipt>) -> DurableBatch {
+        DurableBatch { fence, ..self }
+    }
+
+    /// Commits changes to the publisher's MQTT session together with the batch.
+    pub fn with_session(self, session: Option<(Fence, Vec<Change>)>) -> DurableBatch {
+        DurableBatch { session, ..self }
+    }
+
+    /// Submits a single-message batch. The future resolves after the commit, to `None` if the lease
+    /// on `job` was lost.
+    pub fn commit(
+        self,
+        job: Option<Lease>,
+        server: &Server,
+    ) -> impl std::future::Future<Output = Result<Option<PublishOutcome>, ProtocolError>> + Send + 'static {
+        let (sender, receiver) = async_channel::bounded(1);
+        let submitted = DurableBatch { job, result_tx: Some(sender), ..self }.submit(server);
+        async move {
+            submitted?;
+            receiver.recv().await.unwrap_or(Ok(None))
+        }
+    }
+
+    /// Clones the batch without its reply target, to recover an in-doubt commit.
+    pub fn clone_detached(&self) -> DurableBatch {
+        DurableBatch { client: None, pending: None, echo: true, acks: Vec::new(), result_tx: None, ..self.clone() }
+    }
+
+    /// Queues the batch for the database writer.
+    pub fn submit(self, server: &Server) -> Result<(), ProtocolError> {
+        let Some(store) = server.store.as_ref().filter(|_| server.hub.channels.tail.origin().is_some())
+        else {
+            let message = format!("{} is a durable channel, but this server has no database", self.channel.name);
+            return Err(ProtocolError::new(Code::Storage, message));
+        };
+        if !store.has_capacity(self.bytes()) {
+            return Err(memory::exhausted_error());
+        }
+        store.write(Box::new(self));
+        Ok(())
+    }
+
+    /// Delivers the new messages, and acknowledges both new and duplicate ones.
+    fn deliver(&self, hub: &Hub, turn: &mut TurnContext) -> Result<(), ProtocolError> {
+        if self.session.is_some() && self.segments.is_empty() {
+            return Err(ProtocolError::new(Code::NameTaken, "the session was taken over or deleted"));
+        }
+
+        hub.groups.notify_new_jobs(&self.groups);
+        let items: Vec<Item<'_>> = self.messages.iter().map(|(_, record)| record.item).collect();
+        for Segment { messages, is_duplicate, first_seq, first_id, previous_position } in &self.segments {
+            let (first_seq, first_id) = (*first_seq, *first_id);
+            let keys: Vec<IdempotencyKeys<'_>> = self.keys.iter().filter_map(|keys| keys.slice(messages)).collect();
+            let publisher = Publisher {
+                name: self.from.as_str(),
+                client: self.client.as_ref(),
+                receipt: self.pending.as_ref().and_then(PendingCommand::receipt),
+                echo: self.echo,
+                receive_buffer: None,
+                idempotency_keys: &keys,
+                scope: DeliveryScope::Cluster,
+                commit: Some(CommitInfo { first_seq, first_id, at: self.at, previous_position: *previous_position }),
+            };
+            let published = if *is_duplicate {
+                PublishOutcome { first_seq, first_id, receivers: 0 }
+            } else {
+                deliver(hub, &self.channel, &publisher, &items[messages.clone()], turn)?
+            };
+
+            if !keys.is_empty() {
+                let receipt = PublishReceipt { origin: hub.channels.tail.origin().cloned(), published };
+                let mut dedup = hub.dedup.lock();
+                for keys in &keys {
+                    let receipt = PublishReceipt { published: published.advanced_by(keys.index), ..receipt.clone() };
+                    dedup.record_remote(
+                        &self.channel.name,
+                        &IdempotencyKeys { index: 0, ..keys.clone() },
+                        &receipt,
+                        turn.now.instant,
+                    );
+                }
+            }
+
+            self.reply(messages, published, hub, turn);
+            if let Some(result_tx) = &self.result_tx {
+                let _ = result_tx.try_send(Ok(Some(published)));
+            }
+        }
+        Ok(())
+    }
+
+    fn reply(&self, range: &Range<usize>, published: PublishOutcome, hub: &Hub, turn: &mut TurnContext) {
+        let Some(client) = &self.client else { return };
+        for PublishAck { index, id } in self.acks.iter().filter(|ack| range.contains(&ack.index)) {
+            let published = published.advanced_by(index - range.start);
+            let reply = PublishedRef {
+                origin: origin(hub),
+                seq: published.first_seq,
+                id: published.first_id,
+                subscribers: published.receivers,
+            };
+            hub.send(client, &Outgoing::Published(id.as_deref(), &self.channel.name, reply), 0, turn);
+        }
+    }
+
+    /// Returns the index ranges of the messages that are already in the database, with their stored
+    /// keys.
+    fn find_duplicates(
+        &self,
+        transaction: &mut dyn Transaction,
+    ) -> Result<Vec<(Range<usize>, store::DedupRecord)>, Error> {
+        let mut duplicates = Vec::new();
+        for keys in &self.keys {
+            let numbers = keys.number..keys.number + keys.count as u64;
+            for stored in transaction.find_dedup_records(&self.channel.name, &keys.prefix, numbers.clone())? {
+                let start = numbers.start.max(stored.number);
+                let end = numbers.end.min(stored.number + stored.count);
+                let index = |number: u64| keys.index + (number - keys.number) as usize;
+                let skipped = start - stored.number;
+                let stored = store::DedupRecord { seq: stored.seq + skipped, hlc: stored.hlc + skipped, ..stored };
+                duplicates.push((index(start)..index(end), stored));
+            }
+        }
+        duplicates.sort_by_key(|(messages, _)| messages.start);
+        Ok(duplicates)
+    }
+
+    fn reject(&self, error: &ProtocolError, hub: &Hub, turn: &mut TurnContext) {
+        let (Some(client), Some(pending)) = (&self.client, &self.pending) else { return };
+        pending.fail(error);
+        hub.channels.tail.lock().remove_publisher(self.first_id);
+        let mut acks = self.acks.iter().peekable();
+        for index in 0..self.messages.len() {
+            let id = acks.next_if(|ack| ack.index == index).and_then(|ack| ack.id.as_deref());
+            hub.send_error(client, id, error, turn);
+        }
+    }
+}
+
+impl WriteOp for DurableBatch {
+    fn bytes(&self) -> usize {
+        self.messages.memory()
+    }
+
+    fn fence(&self) -> Option<&CommitReceipt> {
+        self.fence.as_ref()
+    }
+
+    fn channel_writes(&self) -> Vec<WriteIntent> {
+        let key = |keys: &IdempotencyKeys<'_>| (keys.prefix.to_string(), keys.number..keys.number + keys.count as u64);
+        vec![WriteIntent { channel: self.channel.name.to_string(), keys: self.keys.iter().map(key).collect() }]
+    }
+
+    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
+        self.segments.clear();
+        if let Some(lease) = self.job {
+            if queue::ack(transaction, &[lease])? != [true] {
+                return Ok(());
+            }
+        }
+        if let Some((fence, changes)) = &self.session {
+            // The session was taken over. The new connection has not loaded these packet ids, so it
+            // will publish the messages when the client resends them.
+            if !sessions::apply(transaction, *fence, changes)? {
+                return Ok(());
+            }
+        }
+
+        let name = &self.channel.name;
+        if !transaction.channel_state(name)?.is_durable {
+            // Store the retention, or a server without the rule would treat the channel as
+            // non-durable and trim it.
+            if let Some(rule) = hub.channels.rule_retention(name) {
+                channels::set_retention(transaction, &[(name, to_stored_retention(rule))], i64::MAX)?;
+            }
+        }
+
+        // The ids of a channel that has become durable must continue to ascend.
+        let (history, mut previous_position) = (&hub.channels.history, transaction.last_position()?);
+        history.observe(previous_position.max(transaction.last_hlc_of(name)?));
+        self.first_id = MessageId::durable(history.next_id(Now::read().unix_ms, self.messages.len()).hlc);
+        // A failover may have lost messages that were already delivered. Do not reuse their
+        // sequence numbers.
+        let min_seq = self.channel.durable_seq();
+
+        let mut duplicates = self.find_duplicates(transaction)?.into_iter().peekable();
+        let mut segments: Vec<Segment> = Vec::new();
+        let mut duplicates_end = 0;
+        self.groups = matching_groups(transaction, hub, name)?;
+        let mut jobs = Vec::new();
+        for (index, (_, record)) in self.messages.iter().enumerate() {
+            if let Some((messages, stored)) = duplicates.next_if(|(messages, _)| messages.start == index) {
+                duplicates_end = messages.end;
+                let server = stored.server.unwrap_or(MessageId::DURABLE);
+                let first_id = MessageId { hlc: stored.hlc, server };
+                segments.push(Segment { messages, is_duplicate: true, first_seq: stored.seq, first_id, previous_position });
+            }
+            if index < duplicates_end {
+                continue;
+            }
+
+            let position = self.first_id.after(index).hlc;
+            let record = store::Record {
+                hlc: position,
+                server: Some(MessageId::DURABLE),
+                ..to_stored_record(0, origin(hub), &record)
+            };
+            let seq = transaction.append(name, min_seq, &record)?;
+            if !self.groups.is_empty() {
+                jobs.push(GroupJob::new(name, &store::Record { seq, ..record }, self.first_id.server));
+            }
+            match segments.last_mut().filter(|last| !last.is_duplicate) {
+                Some(last) => last.messages.end = index + 1,
+                None => {
+                    let first_id = self.first_id.after(index);
+                    segments.push(Segment {
+                        messages: index..index + 1,
+                        is_duplicate: false,
+                        first_seq: seq,
+                        first_id,
+                        previous_position,
+                    });
+                }
+            }
+            previous_position = position;
+        }
+
+        GroupJob::enqueue(transaction, &self.groups, &jobs)?;
+        for segment in segments.iter().filter(|segment| !segment.is_duplicate) {
+            for keys in self.keys.iter().filter_map(|keys| keys.slice(&segment.messages)) {
+                let stored = store::DedupRecord {
+                    number: keys.number,
+                    count: keys.count as u64,
+                    seq: segment.first_seq + keys.index as u64,
+                    hlc: segment.first_id.after(keys.index).hlc,
+                    server: Some(MessageId::DURABLE),
+                };
+                transaction.save_dedup_record(name, &keys.prefix, &stored, self.at.unix_ms())?;
+            }
+        }
+
+        if let Some(client) = self.client.clone().filter(|_| segments.iter().any(|segment| !segment.is_duplicate)) {
+            let positions = self.first_id.hlc..self.first_id.after(self.messages.len()).hlc;
+            let publisher = LocalPublisher { positions, name: self.from.shared(), client, echo: self.echo };
+            hub.channels.tail.lock().add_publisher(publisher);
+        }
+        self.segments = segments;
+        Ok(())
+    }
+
+    fn for_each_batch(&self, visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {
+        let items: Vec<Item<'_>> = self.messages.iter().map(|(_, record)| record.item).collect();
+        for Segment { messages, first_id, .. } in self.segments.iter().filter(|segment| !segment.is_duplicate) {
+            let (channel, items, publisher) =
+                (&*self.channel.name, &items[messages.clone()], self.client.as_ref());
+            visit(&AcceptedBatch { channel, first_id: *first_id, items, publisher, receipt: None });
+        }
+    }
+
+    fn in_doubt_check(&self) -> Option<Box<dyn WriteOp>> {
+        Some(Box::new(InDoubtCommit(vec![self.clone_detached()])))
+    }
+
+    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext) {
+        if let Err(error) = result.and_then(|()| self.deliver(hub, turn)) {
+            self.reject(&error, hub, turn);
+            if let Some(result_tx) = &self.result_tx {
+                let _ = result_tx.try_send(Err(error));
+            }
+        }
+        if self.client.is_some() {
+            // A draining server waits for this counter to change.
+            hub.counters.replies.add(1);
+        }
+    }
+}
+
+/// Batches whose commit was not confirmed.
+///
+/// This job checks whether they were committed and, if so, delivers them to queue groups, which
+/// only the accepting server does.
+pub struct InDoubtCommit(pub Vec<DurableBatch>);
+
+impl WriteOp for InDoubtCommit {
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn channel_writes(&self) -> Vec<WriteIntent> {
+        self.0.iter().flat_map(WriteOp::channel_writes).collect()
+    }
+
+    fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
+        for batch in &mut self.0 {
+            batch.segments.retain(|segment| !segment.is_duplicate);
+            let Some(first) = batch.segments.first() else { continue };
+            // After a rollback, another server may have used the same position.
+            let select = "SELECT 1 FROM message JOIN channel ON channel.id = message.channel
+                WHERE server = 0 AND place = $1 AND name = $2 AND at_ms = $3 AND sender = $4";
+            let (position, at_ms) = (first.first_id.hlc, batch.at.unix_ms());
+            if transaction
+                .query_opt(select, &[&position, &&*batch.channel.name, &at_ms, &batch.from.as_str()])?
+                .is_none()
+            {
+                batch.segments.clear();
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext) {
+        for batch in self.0 {
+        Box::new(batch).finish(result.clone(), hub, turn);
+        }
+    }
+}
+
+/// Returns the `origin` of durable messages.
+fn origin(hub: &Hub) -> &str {
+    hub.channels.tail.origin().map_or(&hub.origin, |origin| origin)
+}
+
+/// Returns `true` if a channel's entire history is in the shared database, so that peers need not
+/// be queried.
+pub fn is_in_shared_database(name: &str, hub: &Hub) -> bool {
+    hub.channels.tail.origin().is_some() && hub.channels.retention(name).is_some()
+}

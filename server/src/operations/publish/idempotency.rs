@@ -1,0 +1,46 @@
+//! Scopes idempotency keys to an account and a target.
+//!
+//! Clients choose their keys, so keys are predictable. Without a scope, one account could suppress another's messages
+//! or read the cached replies to its requests. A scoped key is `SCOPE<TAB>KEY`; a client's key cannot contain a tab.
+
+use crate::operations::context::{Caller, Result, Server};
+use crate::auth::digest;
+use hubbub_hub::dedup::IdempotencyKeys;
+use hubbub_hub::quota::network;
+use hubbub_hub::Principal;
+use std::borrow::Cow;
+
+impl Server {
+    /// Returns the scope of a caller's keys: its account, or its address. It is empty on a hub without accounts.
+    pub(crate) fn key_scope(&self, caller: &Caller) -> String {
+        match (caller.principal(), &caller.client) {
+            (Principal::Anonymous, Some(client)) if !self.access.is_open() && self.access.has_accounts() => {
+                format!("@{}", network(client.ip()))
+            }
+            (principal, _) => principal.namespace(),
+        }
+    }
+
+    /// Scopes the key of a request or a direct message. The result has the same sequence number.
+    ///
+    /// # Errors
+    /// `bad-argument` if the key is malformed.
+    pub(crate) fn scoped_key(
+        &self,
+        caller: &Caller,
+        target: &str,
+        key: Option<Cow<'_, str>>,
+    ) -> Result<Option<String>> {
+        let Some(key) = key else { return Ok(None) };
+        let IdempotencyKeys { prefix: stem, number, .. } = IdempotencyKeys::new(key, 0)?;
+        Ok(Some(format!("{}\t{}-{number}", self.key_scope(caller), digest(&[target, &stem]))))
+    }
+}
+
+/// Scopes the keys of publishes. The deduplication cache already separates channels.
+pub(crate) fn scope_keys<'a>(scope: &str, keys: &IdempotencyKeys<'a>) -> IdempotencyKeys<'a> {
+    if scope.is_empty() {
+        return keys.clone();
+    }
+    IdempotencyKeys { prefix: format!("{scope}\t{}", keys.prefix).into(), ..*keys }
+}

@@ -1,0 +1,93 @@
+//! Publishes the messages that applications insert into PostgreSQL with `hubbub_publish`.
+//! [`crate::app::database_watcher`] detects them.
+//!
+//! One transaction locks the channels, removes the oldest messages from the `incoming` table and
+//! appends them to the history. Each message is therefore published exactly once and in order, even
+//! if a server crashes. PostgreSQL has already checked the application's privileges.
+
+use super::durable::{InDoubtCommit, DurableBatch};
+use crate::store::WriteOp;
+use hubbub_hub::{AcceptedBatch, TurnContext, Channel, Hub, Item, Now, Publisher, DeliveryScope, Timestamp};
+use hubbub_shared::encoding::scan::Scanner;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::{WriteIntent, Error, Record, Transaction};
+use std::sync::mpsc::Sender;
+use std::sync::Arc;
+
+/// Maximum bytes per transaction, chosen to be well below the size of a subscriber's outbox.
+const MAX_BYTES: usize = 1 << 20;
+
+/// A database job that moves messages from the `incoming` table into the history.
+pub struct Incoming {
+    channels: Vec<Arc<Channel>>,
+    batches: Vec<DurableBatch>,
+    committed_tx: Sender<bool>,
+}
+
+impl Incoming {
+    /// Maximum messages per transaction (roughly a millisecond of delivery).
+    pub const MAX_MESSAGES: usize = 500;
+
+    /// Creates a job for the messages of `channels`. `committed_tx` receives whether its
+    /// transaction was committed.
+    pub fn new(channels: Vec<Arc<Channel>>, committed_tx: Sender<bool>) -> Incoming {
+        Incoming { channels, batches: Vec::new(), committed_tx }
+    }
+}
+
+impl WriteOp for Incoming {
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn channel_writes(&self) -> Vec<WriteIntent> {
+        self.channels
+            .iter()
+            .map(|channel| WriteIntent { channel: channel.name.to_string(), keys: Vec::new() })
+            .collect()
+    }
+
+    fn write(&mut self, transaction: &mut dyn Transaction, hub: &Hub) -> Result<(), Error> {
+        let Incoming { channels, batches, .. } = self;
+        let names: Vec<&str> = channels.iter().map(|channel| &*channel.name).collect();
+        let at = Timestamp::from_unix_ms(Now::read().unix_ms);
+        batches.clear();
+        transaction.take_incoming(&names, Incoming::MAX_MESSAGES, MAX_BYTES, &mut |name, record| {
+            let channel = channels.iter().find(|channel| *channel.name == *name);
+            let (Some(channel), Ok(from)) = (channel, ClientName::parse(record.from)) else {
+                return log::warn!(channel = name; "dropping a message in hubbub.incoming: invalid sender");
+            };
+            let publisher = Publisher::named(from.as_str(), DeliveryScope::Cluster);
+            batches.push(DurableBatch::new(channel, &publisher, &from, &[item(&record)], Vec::new(), at));
+        })?;
+        batches.iter_mut().try_for_each(|batch| batch.write(transaction, hub))
+    }
+
+    fn for_each_batch(&self, visit: &mut dyn FnMut(&AcceptedBatch<'_>)) {
+        for batch in &self.batches {
+        batch.for_each_batch(visit);
+        }
+    }
+
+    fn in_doubt_check(&self) -> Option<Box<dyn WriteOp>> {
+        Some(Box::new(InDoubtCommit(self.batches.clone())))
+    }
+
+    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, hub: &Hub, turn: &mut TurnContext) {
+        for batch in self.batches {
+        Box::new(batch).finish(result.clone(), hub, turn);
+        }
+        let _ = self.committed_tx.send(result.is_ok());
+    }
+}
+
+fn item<'a>(record: &Record<'a>) -> Item<'a> {
+    let payload = match record.payload {
+        // PostgreSQL allows more deeply nested JSON than clients can parse.
+        Payload::Json(raw) if Scanner::new(&format!("[{raw}]")).value().is_err() => Payload::Text(raw),
+        payload => payload,
+    };
+    Item { payload, ..record.item() }
+}

@@ -1,0 +1,65 @@
+//! Pagination of this server's in-memory messages, for replay.
+//!
+//! A scan visits every channel that matches a pattern, so its result is reused for as many pages as
+//! possible.
+
+use crate::cluster::rpc::lists::{self, Listing, PAGE_MESSAGES};
+use crate::services::{Page, Services};
+use hubbub_hub::quota::memory;
+use hubbub_hub::{TurnContext, Hub};
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::Pattern;
+
+/// A cursor over the messages in memory.
+#[derive(Default)]
+pub struct MemoryPages {
+    /// The scan in progress.
+    listing: Option<Listing<Page>>,
+    /// The result of the last scan.
+    collected: Page,
+    /// The hybrid logical clock (HLC) value up to which `collected` is complete.
+    until: u64,
+    /// The HLC value after which the last page started.
+    after: u64,
+}
+
+impl MemoryPages {
+    /// Returns the next page after `hlc`, or `None` if the turn has to yield. In that case, call it
+    /// again with the same arguments.
+    ///
+    /// A page without `until` includes every message that was published before the page was first
+    /// requested.
+    pub fn page_after(
+        &mut self,
+        patterns: &[Pattern],
+        hlc: u64,
+        hub: &Hub,
+        services: &Services,
+        turn: &mut TurnContext,
+    ) -> Option<Page> {
+        let is_reused = self.listing.is_none() && self.after < hlc && hlc < self.until;
+        if !is_reused {
+            let listing = self.listing.get_or_insert_with(|| {
+                self.until = hub.channels.history.next_id(turn.now.unix_ms, 1).hlc;
+                lists::messages_after(patterns.to_vec(), hlc)
+            });
+            self.collected = listing(hub, services, turn)?.unwrap_or_default();
+            self.collected.truncate(usize::MAX, memory::fair_share() / 2);
+            self.until = self.collected.until.map_or(self.until, |until| self.until.min(until.hlc));
+            self.listing = None;
+        }
+        self.after = hlc;
+
+        let messages = &mut self.collected.messages;
+        messages.drain(..messages.partition_point(|message| message.id.is_none_or(|id| id.hlc <= hlc)));
+        let complete = MessageId { hlc: self.until, server: u16::MAX };
+        let until = if is_reused { Some(complete) } else { self.collected.until };
+        let mut page =
+            Page { messages: messages.iter().take(PAGE_MESSAGES + 1).cloned().collect(), ..Page::default() };
+        page.truncate(PAGE_MESSAGES, usize::MAX);
+        Some(Page::merge([
+            page,
+            Page { until, evicted: std::mem::take(&mut self.collected.evicted), ..Page::default() },
+        ]))
+    }
+}

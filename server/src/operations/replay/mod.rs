@@ -1,0 +1,538 @@
+//! Replay for `subscribe … since=…`: sends a client the messages that it has missed, and then
+//! switches to live delivery.
+//!
+//! A replay reads pages from the database and from the memory of all servers until it has caught
+//! up. It then subscribes with a [`ReplayBuffer`] and reads once more, so that every message is in
+//! a page, in the buffer, or in both. Finally, it flushes the buffer and detaches it from the
+//! subscription. In poll mode, the replay stops instead of subscribing.
+//!
+//! Durable messages are read by position, up to the last position that this server has delivered.
+//! Non-durable messages are read by id, and ids are only approximately ordered across servers.
+
+pub(crate) mod latest;
+pub(crate) mod memory_pages;
+
+use super::channels::subscribe_reply;
+use super::context::{run_incrementally, RequestContext, Caller, Outcome, Result};
+use super::publish::durable::is_in_shared_database;
+use self::memory_pages::MemoryPages;
+use super::Server;
+use crate::cluster::rpc::lists;
+use crate::cluster::rpc::PeerRequest;
+use crate::rt;
+use crate::services::{
+    message_bytes, database_read_error, GatheredResponses, GatherTargets, GatherOutcome, Lookup, GatherRequest, Page, ReplyTo, DATABASE_SOURCE,
+    DATABASE_TIMEOUT,
+};
+use hubbub_hub::{is_server_local, TurnContext, Client, Handler, Hub, Timestamp, Subscription, HandlerAction};
+use hubbub_hub::quota::memory;
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::encoding::{MessageRef, Outgoing};
+use hubbub_shared::protocol::event::Message;
+use hubbub_shared::protocol::limits::MAX_REPLAYED_PATTERNS;
+use hubbub_shared::message::id::MessageId;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::history;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// How far the id clocks of linked servers may differ, in milliseconds. They synchronize with each heartbeat, once a second.
+const MAX_SKEW_MS: i64 = 5_000;
+/// Number of attempts to read a page before the database is considered unavailable.
+const MAX_ATTEMPTS: usize = 4;
+
+/// A page, and the names of the servers that did not respond.
+type PageResponse = (Page, Vec<String>);
+
+/// Where a replay starts.
+#[derive(Debug, Clone, Copy)]
+pub enum ReplayStart {
+    /// After the last message that a client received, possibly from another server.
+    After(Cursor),
+    /// After a cursor that this server has just created, so that no allowance for clock skew is
+    /// needed.
+    Exactly(Cursor),
+    /// At a time, in milliseconds since the Unix epoch.
+    At(i64),
+}
+
+impl ReplayStart {
+    /// Returns the id after which the replay starts.
+    pub fn id(self) -> MessageId {
+        match self {
+            ReplayStart::After(cursor) | ReplayStart::Exactly(cursor) => cursor.id,
+            ReplayStart::At(at_ms) => MessageId::before(at_ms),
+        }
+    }
+
+    /// Returns the earliest time that a replayed message can have, in milliseconds since the Unix
+    /// epoch.
+    pub(super) fn unix_ms(self) -> i64 {
+        match self {
+            ReplayStart::After(Cursor { id, position }) | ReplayStart::Exactly(Cursor { id, position }) => {
+                position.map_or(id, |position| id.min(MessageId::durable(position))).unix_ms()
+            }
+            ReplayStart::At(at_ms) => at_ms,
+        }
+    }
+}
+
+/// Whether a replay continues as a live subscription.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplayMode {
+    /// After the replay, confirm the subscription and deliver live messages.
+    Follow,
+    /// Stop after the replay, without subscribing.
+    Poll,
+}
+
+/// Sends the caller the messages since `start` that match `subscriptions`, which must not be active
+/// yet.
+///
+/// # Errors
+/// `too-many` above [`MAX_REPLAYED_PATTERNS`] wildcards, `not-allowed` if the caller may not read all channels, and `storage` if
+/// durable messages cannot be read.
+pub fn replay(ctx: RequestContext<'_>, subscriptions: Vec<Subscription>, start: ReplayStart, mode: ReplayMode) -> Result<Outcome> {
+    if subscriptions.iter().filter(|subscription| subscription.pattern.has_wildcards()).count() > MAX_REPLAYED_PATTERNS {
+        let message = format!(
+            "since supports at most {MAX_REPLAYED_PATTERNS} wildcard patterns at a time; subscribe to the others separately"
+        );
+        return Err(ProtocolError::new(Code::TooMany, message));
+    }
+    let mut replay = Replay::new(subscriptions, start, mode, ctx.server);
+    run_incrementally(ctx, move |ctx| replay.resume(ctx))
+}
+
+/// A subscription that is catching up.
+struct Replay {
+    subscriptions: Vec<Subscription>,
+    mode: ReplayMode,
+    start: ReplayStart,
+    /// The client's cursor, for as long as retention could still delete messages after it. Cleared
+    /// once a gap is reported or buffering starts.
+    gap_cursor: Option<Cursor>,
+    /// Whether peers may have accepted messages that the client lacks, with ids slightly before the
+    /// start.
+    has_skew: bool,
+    /// The position up to which durable messages have been sent.
+    position: u64,
+    /// This server's position when the current page was requested. Later durable messages are delivered live.
+    delivered: u64,
+    /// The database's position at the first read. The replay does not finish before it reaches this
+    /// position.
+    head: Option<u64>,
+    /// The id after which the next page of non-durable messages starts.
+    after: MessageId,
+    /// The ids of the sent non-durable messages that a later page or the buffer may repeat.
+    sent: BTreeSet<MessageId>,
+    /// `sent` is pruned below this id, so `after` must not be rewound beyond it.
+    floor: MessageId,
+    /// The source of this server's in-memory messages.
+    local: MemoryPages,
+    response: Arc<Mutex<Option<PageResponse>>>,
+    is_request_pending: bool,
+    attempts: usize,
+    buffer: Option<Arc<ReplayBuffer>>,
+    missing: BTreeSet<String>,
+    /// Whether the database was unavailable, so that the durable messages after `position` were not sent.
+    is_lagging: bool,
+}
+
+impl Replay {
+    fn new(subscriptions: Vec<Subscription>, start: ReplayStart, mode: ReplayMode, server: &Server) -> Replay {
+        let (hub, id) = (&server.hub, start.id());
+        let is_peer_id = id.position().is_none() && id.server != hub.channels.history.id(0).server;
+        let may_be_from_peer =
+            matches!(start, ReplayStart::After(_)) && (is_peer_id || server.cluster.peers.has_links());
+        let has_skew = may_be_from_peer && !subscriptions.iter().all(|subscription| is_durable(&subscription.pattern, hub));
+
+        let position = match start {
+            ReplayStart::After(Cursor { position: Some(position), .. })
+            | ReplayStart::Exactly(Cursor { position: Some(position), .. }) => position,
+            ReplayStart::After(_) if id.position().is_none() => {
+                let recorded = hub.channels.tail.lock().position_at(id.hlc);
+                let estimate = rewind(id).hlc;
+                recorded.map_or(estimate, |recorded| if may_be_from_peer { recorded.min(estimate) } else { recorded })
+            }
+            _ => id.hlc,
+        };
+        Replay {
+            subscriptions,
+            mode,
+            start,
+            gap_cursor: if let ReplayStart::After(cursor) = start { Some(cursor) } else { None },
+            has_skew,
+            position,
+            delivered: 0,
+            head: None,
+            after: if has_skew { rewind(id) } else { id },
+            sent: BTreeSet::new(),
+            floor: if has_skew { rewind(id) } else { id },
+            local: MemoryPages::default(),
+            response: Arc::default(),
+            is_request_pending: false,
+            attempts: 0,
+            buffer: None,
+            missing: BTreeSet::new(),
+            is_lagging: false,
+        }
+    }
+
+    /// Continues the replay. Returns the result when it finishes, or `None` if it has to wait or
+    /// yield.
+    fn resume(&mut self, mut ctx: RequestContext<'_>) -> Option<Result<Outcome>> {
+        let client = ctx.caller.client.clone()?;
+        // Permissions may have changed since the last turn.
+        let result = ctx
+            .server
+            .authorize_subscribe(&client, &self.subscriptions)
+            .and_then(|()| self.step(&client, &mut ctx));
+        if result.is_err() {
+            for subscription in &self.subscriptions {
+                ctx.server.hub.channels.unsubscribe(&client, &subscription.pattern);
+            }
+        }
+        result.transpose()
+    }
+
+    fn step(&mut self, client: &Arc<Client>, ctx: &mut RequestContext<'_>) -> Result<Option<Outcome>> {
+        let hub = &ctx.server.hub;
+        loop {
+            let response = self.response.lock().take();
+            if let Some((mut page, missing)) = response {
+                self.is_request_pending = false;
+                if missing.iter().any(|name| name == DATABASE_SOURCE) {
+                    self.attempts += 1;
+                    if self.attempts < MAX_ATTEMPTS {
+                        continue;
+                    }
+                    self.skip_database(hub)?;
+                    // Without the database, the tail cannot reach the head either.
+                    self.head = None;
+                }
+
+                self.attempts = 0;
+                self.missing.extend(missing);
+                self.head = self.head.or(page.head);
+                self.gap_cursor.take_if(|cursor| report_evicted(&page, *cursor, client, hub, ctx.turn));
+
+                if let Some(count) = self.send_page(&page, client, hub, ctx.turn) {
+                    // Keep as much of the remainder as memory allows, because the history may drop
+                    // it before the next read.
+                    page.messages.drain(..count);
+                    page.truncate(usize::MAX, memory::fair_share() / 2);
+                    page.messages.shrink_to_fit();
+                    *self.response.lock() = Some((page, Vec::new()));
+                    return Ok(None);
+                }
+                if !self.is_lagging {
+                    let covered = page.until.map_or(u64::MAX, |until| until.hlc);
+                    self.position = self.position.max(covered.min(self.delivered));
+                }
+
+                if !self.is_lagging && self.head.is_some_and(|head| self.delivered < head) {
+                    hub.channels.tail.request_read();
+                } else if page.until.is_none() && self.mode == ReplayMode::Poll {
+                    self.report_missing(client, hub, ctx.turn);
+                    return Ok(Some(Outcome::Deferred));
+                } else if page.until.is_none()
+                    && self.buffer.is_some()
+                    && self.switch_to_live(client, hub, ctx.turn)
+                {
+                    let patterns = self.subscriptions.iter().map(|subscription| &subscription.pattern);
+                    return Ok(Some(Outcome::Reply(subscribe_reply(patterns, client, ctx.server, ctx.turn))));
+                } else if page.until.is_none() && self.buffer.is_none() {
+                    self.start_buffering(client, ctx.server, ctx.turn)?;
+                }
+                if let Some(until) = page.until {
+                    self.after = self.after.max(until);
+                    self.prune_sent();
+                }
+            }
+
+            if self.is_request_pending || ctx.turn.should_yield() || client.outbox.is_backlogged() {
+                return Ok(None);
+            }
+            self.request_page(client, ctx.server, ctx.turn);
+        }
+    }
+
+    /// Continues without the database.
+    ///
+    /// # Errors
+    /// `storage` if durable messages may be missing, and other messages would move the client's cursor past them.
+    fn skip_database(&mut self, hub: &Hub) -> Result<()> {
+        let may_be_durable = |subscription: &Subscription| subscription.pattern.has_wildcards() || is_durable(&subscription.pattern, hub);
+        if self.position >= self.delivered || !self.subscriptions.iter().any(may_be_durable) {
+            return Ok(());
+        }
+        if !matches!(self.start, ReplayStart::After(Cursor { position: Some(_), .. })) {
+            return Err(database_read_error());
+        }
+        self.is_lagging = true;
+        Ok(())
+    }
+
+    /// Drops the ids that no later page can repeat, unless the buffer may still hold them.
+    fn prune_sent(&mut self) {
+        if self.buffer.as_ref().is_none_or(|buffer| buffer.has_overflowed()) {
+            self.floor = self.floor.max(rewind(self.after));
+            self.sent = self.sent.split_off(&self.floor);
+        }
+    }
+
+    /// Sends a page. If the client's outbox fills up, stops and returns the number of messages
+    /// consumed.
+    fn send_page(
+        &mut self,
+        page: &Page,
+        client: &Arc<Client>,
+        hub: &Hub,
+        turn: &mut TurnContext,
+    ) -> Option<usize> {
+        let delivered = self.delivered;
+        let is_live = |message: &Message| message.id.and_then(MessageId::position) > Some(delivered);
+        let last = page.messages.iter().position(|message| {
+            !is_live(message) && self.send(message, client, hub, turn) && client.outbox.is_backlogged()
+        });
+        last.map(|index| index + 1)
+    }
+
+    /// Collects the local messages for the next page, and then requests the rest from the database
+    /// and the peers. Returns early if the turn has to yield.
+    fn request_page(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) {
+        let hub = &server.hub;
+        let patterns: Vec<Pattern> = self.subscriptions.iter().map(|subscription| subscription.pattern.clone()).collect();
+        let hlc = lists::resume_hlc(self.after, hub);
+        let Some(local) = self.local.page_after(&patterns, hlc, hub, &server.services, turn) else { return };
+        self.is_request_pending = true;
+        self.delivered = hub.channels.tail.lock().position();
+
+        let all_durable = patterns.iter().all(|pattern| is_durable(pattern, hub));
+        let servers = if all_durable { GatherTargets::default() } else { server.cluster.all_targets() };
+        let reads_database = server.services.archive.get().is_some() && !self.is_lagging;
+        let lookup = reads_database.then(|| Lookup::After {
+            patterns: patterns.clone(),
+            hlc,
+            position: self.position,
+            include_evicted: self.gap_cursor.is_some(),
+        });
+        let targets = GatherTargets { lookup, ..servers };
+        if targets.is_empty() {
+            *self.response.lock() = Some((Page::merge([local]), targets.missing));
+            return;
+        }
+
+        // Each server publishes its own events about all servers, so peers are not queried for
+        // those channels.
+        let shared = patterns.iter().filter(|pattern| !is_server_local(pattern.as_str()));
+        let request = PeerRequest::After { patterns: shared.map(Pattern::to_string).collect(), id: self.after };
+        let json = serde_json::to_string(&request).unwrap_or_default();
+        let response = self.response.clone();
+        let finish = move |gathered: GatheredResponses<'_>| {
+            let mut missing = gathered.missing.clone();
+            let (page, has_failed) = lists::merge_pages(local, gathered);
+            missing.extend(has_failed.then(|| DATABASE_SOURCE.to_owned()));
+            *response.lock() = Some((page, missing));
+            Ok(GatherOutcome::Deferred)
+        };
+        let timeout = request.timeout(server.cluster.peer_timeout);
+        let reply_to = ReplyTo::Client(client.clone(), None);
+        let scatter = GatherRequest { query: &json, targets, timeout, reply_to, on_complete: Box::new(finish) };
+        server.services.scatter_gather(hub, scatter, turn);
+    }
+
+    /// Subscribes the client with a buffer, and rewinds to read what was published just before.
+    fn start_buffering(&mut self, client: &Arc<Client>, server: &Server, turn: &mut TurnContext) -> Result<()> {
+        // If the buffer overflows, the replay reads again instead of disconnecting the client.
+        let buffer = Arc::new(ReplayBuffer { max_bytes: client.outbox.max() / 4, state: Mutex::default() });
+        let buffered = |subscription: &Subscription| Subscription { handler: Some(buffer.clone()), ..subscription.clone() };
+        server.subscribe(client, &self.subscriptions.iter().map(buffered).collect::<Vec<_>>(), turn)?;
+        server.cluster.peers.replicate_changes(&server.hub, turn);
+        self.buffer = Some(buffer);
+        self.gap_cursor = None;
+        self.after = rewind(self.after).max(self.floor);
+        Ok(())
+    }
+
+    /// Flushes the buffer and switches to live delivery. Returns `false` if the buffer overflowed,
+    /// in which case more pages must be read.
+    fn switch_to_live(&mut self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
+        let Some(buffer) = self.buffer.clone() else { return true };
+        // Held throughout, so that the patterns switch at the same position.
+        let mut tail = hub.channels.tail.lock();
+        if !buffer.close() {
+            self.after = rewind(self.after).max(self.floor);
+            return false;
+        }
+
+        if self.is_lagging {
+            tail.add_lagging(client, self.position);
+        }
+        for subscription in &self.subscriptions.clone() {
+            let flush = || {
+                for message in buffer.take_messages() {
+                    self.send(&message, client, hub, turn);
+                }
+            };
+            hub.channels.remove_handler(client, &subscription.pattern, flush);
+        }
+        self.report_missing(client, hub, turn);
+        true
+    }
+
+    /// Sends a `gap` notice if a peer or the database did not respond.
+    fn report_missing(&self, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) {
+        if !self.missing.is_empty() {
+            let missing: Vec<&str> = self.missing.iter().map(String::as_str).collect();
+            let notice =
+                format!("{} did not answer; its earlier messages may be missing", missing.join(", "));
+            hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
+        }
+    }
+
+    /// Sends a message unless the client has already received it. Returns `true` if it was sent.
+    fn send(&mut self, message: &Message, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
+        let Some(id) = message.id else { return false };
+        match id.position() {
+            Some(position) if self.is_lagging || position <= self.position => return false,
+            Some(position) => self.position = position,
+            None => {
+                let start = self.start.id();
+                // Ids from the same server are totally ordered.
+                let was_received = id <= start && (!self.has_skew || id.server == start.server);
+                if was_received || !self.sent.insert(id) {
+                    return false;
+                }
+            }
+        }
+        // Ids can run ahead of the wall clock, so also filter by timestamp.
+        if matches!(self.start, ReplayStart::At(at_ms) if *message.at < *Timestamp::from_unix_ms(at_ms).as_str()) {
+            return false;
+        }
+
+        self.gap_cursor = self.gap_cursor.map(|cursor| Cursor::advance(Some(cursor), id));
+        let covers = |subscription: &&Subscription| subscription.pattern.matches(&message.channel);
+        let subscription = self.subscriptions.iter().filter(covers).min_by_key(|subscription| subscription.pattern.has_wildcards());
+        let (pattern, number) = subscription.map_or((None, 0), |subscription| (Some(&subscription.pattern), subscription.number));
+        let via = pattern.filter(|pattern| pattern.has_wildcards()).map(Pattern::as_str);
+        deliver(message, via, number, client, hub, turn);
+        true
+    }
+}
+
+/// Probes the database, if there is one. Fails with `storage` if the read fails or times out.
+///
+/// A replay tolerates an unavailable database, so protocols that can report errors only before the
+/// first message call this first.
+pub async fn check_database(server: &Server, caller: &Caller) -> Result<()> {
+    let Ok(engine) = server.engine() else { return Ok(()) };
+    let read = engine.store.query(server.tenant_of(caller).id, |sql| history::last_position(sql).map(drop));
+    rt::timeout_at(std::time::Instant::now() + DATABASE_TIMEOUT, read).await.unwrap_or_else(|| Err(database_read_error()))
+}
+
+/// Buffers the live messages of a subscription until the replayed ones have been sent.
+struct ReplayBuffer {
+    max_bytes: usize,
+    state: Mutex<BufferState>,
+}
+
+#[derive(Default)]
+struct BufferState {
+    messages: Vec<Message>,
+    /// The size of all messages that have arrived, including dropped ones.
+    bytes: usize,
+    /// Whether the buffer is being flushed, during which no message may be dropped.
+    is_closing: bool,
+}
+
+impl ReplayBuffer {
+    fn has_overflowed(&self) -> bool {
+        self.state.lock().bytes > self.max_bytes
+    }
+
+    /// Prepares the buffer for flushing. If it has overflowed, resets it and returns `false`
+    /// instead.
+    fn close(&self) -> bool {
+        let mut state = self.state.lock();
+        state.is_closing = state.bytes <= self.max_bytes;
+        if !state.is_closing {
+            *state = BufferState::default();
+        }
+        state.is_closing
+    }
+
+    fn take_messages(&self) -> Vec<Message> {
+        std::mem::take(&mut self.state.lock().messages)
+    }
+}
+
+impl Handler for ReplayBuffer {
+    fn on_messages<'a>(
+        &self,
+        messages: &mut dyn ExactSizeIterator<Item = MessageRef<'a>>,
+        _: Option<u64>,
+        turn: &mut TurnContext,
+    ) -> HandlerAction {
+        let mut state = self.state.lock();
+        for message in messages {
+            if state.bytes > self.max_bytes && !state.is_closing {
+                state.messages = Vec::new();
+                break;
+            }
+            let Some(message) = Message::from_ref(&message) else { continue };
+            let bytes = message_bytes(&message);
+            turn.consume_budget(bytes);
+            state.bytes += bytes;
+            state.messages.push(message);
+        }
+        HandlerAction::Handled
+    }
+}
+
+/// Sends a `gap` notice if retention has deleted messages after `cursor`. Returns `true` if it did.
+fn report_evicted(page: &Page, cursor: Cursor, client: &Arc<Client>, hub: &Hub, turn: &mut TurnContext) -> bool {
+    let channels: BTreeSet<&str> = page
+        .evicted
+        .iter()
+        .filter(|(_, id)| cursor.precedes(*id))
+        .map(|(channel, _)| channel.as_str())
+        .collect();
+    let Some(first) = channels.first() else { return false };
+    let suffix = if channels.len() > 1 {
+        format!(" and {} other channels", channels.len() - 1)
+    } else {
+        String::new()
+    };
+    let notice = format!("messages of {first}{suffix} may be missing: they are beyond the retention");
+    hub.send(client, &Outgoing::Notice("gap", &notice), 0, turn);
+    true
+}
+
+/// Returns whether a pattern is the name of a durable channel.
+fn is_durable(pattern: &Pattern, hub: &Hub) -> bool {
+    !pattern.has_wildcards() && is_in_shared_database(pattern.as_str(), hub)
+}
+
+/// Returns an id that precedes every id that a peer can have assigned at the same time as `id`.
+fn rewind(id: MessageId) -> MessageId {
+    MessageId::before(id.unix_ms() - MAX_SKEW_MS)
+}
+
+/// Queues a history message for the client's subscription with the given `number`.
+pub(super) fn deliver(
+    message: &Message,
+    via: Option<&str>,
+    number: u64,
+    client: &Arc<Client>,
+    hub: &Hub,
+    turn: &mut TurnContext,
+) {
+    let format = client.format();
+    let message = MessageRef { id: message.id.filter(|_| format.has_ids), via, ..message.to_ref() };
+    if turn.write(client, 1, |out| (format.encode_message)(&message, number, out)) {
+        hub.counters.messages_out.add(1);
+    }
+}

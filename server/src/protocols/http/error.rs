@@ -1,0 +1,77 @@
+//! HTTP errors and their JSON representation, which has the keys that ntfy clients expect.
+
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use schemars::JsonSchema;
+use serde::Serialize;
+use std::borrow::Cow;
+
+/// The body of an error response.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Error")]
+pub struct ErrorBody<'a> {
+    /// The HTTP status followed by two digits, such as 40301, as in ntfy's API.
+    code: u32,
+    /// The HTTP status.
+    http: u32,
+    /// A human-readable explanation.
+    error: &'a str,
+}
+
+/// An error that is returned to the client as an HTTP response.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HttpError {
+    /// The ntfy-style error code: the HTTP status followed by two digits, such as 40301.
+    pub code: u32,
+    /// A human-readable explanation.
+    pub message: Cow<'static, str>,
+    /// The value of the `Retry-After` header in seconds, if any.
+    pub retry_after_s: Option<u64>,
+}
+
+impl HttpError {
+    pub fn new(code: u32, message: impl Into<Cow<'static, str>>) -> HttpError {
+        HttpError { code, message: message.into(), retry_after_s: None }
+    }
+
+    /// Returns the HTTP status code.
+    pub fn status(&self) -> u32 {
+        self.code / 100
+    }
+
+    /// Serializes the response body, with a trailing newline.
+    pub fn to_json(&self) -> Vec<u8> {
+        let body = ErrorBody { code: self.code, http: self.status(), error: &self.message };
+        let mut out = serde_json::to_vec(&body).expect("plain fields serialize to JSON");
+        out.push(b'\n');
+        out
+    }
+}
+
+impl From<&ProtocolError> for HttpError {
+    fn from(error: &ProtocolError) -> HttpError {
+        let code = match error.code {
+            Code::BadArgument | Code::BadName | Code::NotSubscribed | Code::SlowConsumer => 40000,
+            Code::BadChannel => 40009,
+            Code::NotUtf8 => 40011,
+            Code::BadJson | Code::TooDeep => 40024,
+            Code::NotAllowed => 40301,
+            Code::BadCommand | Code::NoSuchClient | Code::NoSuchChannel | Code::NoSuchService => 40401,
+            Code::NameTaken | Code::Ambiguous => 40901,
+            Code::TooLarge => 41301,
+            Code::TooMany => 42903,
+            Code::RateLimited => 42901,
+            Code::Internal => 50001,
+            Code::NoResponders | Code::Draining => 50301,
+            Code::Timeout => 50401,
+            Code::Storage => 50701,
+        };
+        let retry_after_s = error.retry_ms.map(|ms| ms.div_ceil(1000));
+        HttpError { code, message: error.message.clone(), retry_after_s }
+    }
+}
+
+impl From<ProtocolError> for HttpError {
+    fn from(error: ProtocolError) -> HttpError {
+        HttpError::from(&error)
+    }
+}

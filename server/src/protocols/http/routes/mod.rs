@@ -1,0 +1,530 @@
+//! Request routing and handlers.
+
+pub(crate) mod commands;
+pub(crate) mod websocket;
+pub(crate) mod attachments;
+pub(crate) mod metrics;
+pub(crate) mod openapi;
+
+use super::body::Body;
+use self::commands::Arguments;
+use self::websocket::{upgrade, WebSocketTunnel};
+use self::attachments::NewFile;
+use crate::protocols::ntfy::publication::{self, Draft, Publication, MAX_TEXT};
+use crate::protocols::ntfy::stream::{self, StreamRequest};
+use crate::protocols::ntfy::{account, message};
+use super::error::HttpError;
+use super::request::{Request, MAX_HEAD};
+use super::response::{self, Response, ResponseExt, JSON, REPLIES, TEXT};
+use super::session::{Session, HttpContext};
+use super::web;
+use crate::engine::attachments::RETENTION_MS;
+use crate::net::connection_handler::{wait_until, Protocol};
+use crate::operations::{self, RequestContext, Call, Outcome, BlockingTask};
+use crate::rt;
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+use hubbub_hub::{TurnContext, Now, DeliveryScope};
+use hubbub_shared::protocol::access::{SubjectKind, Permission, Subject};
+use hubbub_shared::protocol::command::{Command, Value, CommandSpec, MAX_ARGS, COMMANDS};
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::message::Headers;
+use hubbub_shared::names::validate_channel_name;
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::reply::{Reply, StatsReply};
+use hubbub_shared::Op;
+use hyper::body::Incoming;
+use hyper::{header, StatusCode};
+use serde_json::json;
+
+/// The size from which parsing a body counts as long-running work. Estimated to take 0.1 ms.
+const LARGE_BODY_BYTES: usize = 32 << 10;
+
+impl Session {
+    /// Handles one request.
+    pub(crate) async fn handle(&mut self, request: hyper::Request<Incoming>) -> Response {
+        let (parts, incoming) = request.into_parts();
+        self.has_large_body = false;
+        let mut body = Body::new(incoming, &self.client, &self.activity);
+        let mut should_close = true;
+        let result = async {
+            let request = Request::new(&parts)?;
+            self.admit(&request).await?;
+            let result = self.dispatch(&request, &mut body).await;
+            if result.is_err() && request.header("expect").is_none() {
+                // Consume a short body so that the connection can be reused.
+                body.discard_if_unread(MAX_HEAD.min(self.max_body())).await;
+            }
+            should_close = !body.is_received();
+            result
+        }
+        .await;
+        self.activity.lock().awaits_head = true;
+
+        let mut response = result.unwrap_or_else(|error| {
+            self.shared.server.hub.counters.errors.add(1);
+            response::error(&error)
+        });
+
+        // An open-ended stream lasts until the connection closes.
+        should_close |= self.completion.is_none() && *self.client.format() != REPLIES;
+        if should_close && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            response = response.with_header(header::CONNECTION, "close");
+        } else if !should_close && self.completion.is_none() {
+            self.release();
+        }
+
+        // The `origin` module decides which requests are allowed, so any page may read the
+        // response. `nosniff` stops browsers from interpreting untrusted text as a script or HTML.
+        response
+            .with_header(header::ACCESS_CONTROL_ALLOW_ORIGIN, "*")
+            .with_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
+    }
+
+    /// Authorizes a request and dispatches it to its handler.
+    async fn dispatch(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, HttpError> {
+        self.authorize_head(request)?;
+        let path: Vec<&str> = request.path.iter().map(|segment| &**segment).collect();
+        let (topic, sequence) = match (request.method, &path[..]) {
+            _ if request.is_upload() => return Box::pin(self.upload(request, body)).await,
+            ("PUT" | "POST", &[topic]) if topic != "v1" => (topic, None),
+            ("PUT" | "POST", &[topic, sequence]) if topic != "v1" => (topic, Some(sequence)),
+            ("GET", &[topic, "publish" | "send" | "trigger"])
+                if !["v1", "static", "file"].contains(&topic) =>
+            {
+                if request.is_head {
+                    return Err(HttpError::new(40500, "a HEAD request cannot publish"));
+                }
+                (topic, None)
+            }
+            _ => return Box::pin(self.route(&path, request, body)).await,
+        };
+
+        let mut draft = Draft::new(topic, request);
+        let bytes = if self.shared.files.is_some() && draft.may_be_file() {
+            self.read_text(body).await?
+        } else {
+            Some(self.read_body(body).await?)
+        };
+        draft.set_body(bytes.as_deref());
+        let mut publication = self.finish_draft(draft).await?;
+        if let Some(sequence) = sequence {
+            publication.headers.set("sequence", publication::check_sequence(sequence)?);
+        }
+        self.publish(publication, request, body).await
+    }
+
+    fn max_body(&self) -> usize {
+        self.shared.server.limits_for(&self.caller).max_frame
+    }
+
+    /// Reads the entire body, up to the caller's size limit.
+    async fn read_body(&mut self, body: &mut Body) -> Result<Bytes, HttpError> {
+        let bytes = body.peek_all(self.max_body()).await;
+        self.after_read(bytes).await
+    }
+
+    /// Reads the body, or returns `None` if it is longer than [`MAX_TEXT`].
+    async fn read_text(&mut self, body: &mut Body) -> Result<Option<Bytes>, HttpError> {
+        if body.known_length() > MAX_TEXT {
+            return Ok(None);
+        }
+        let prefix = body.peek(MAX_TEXT + 1).await;
+        Ok(Some(self.after_read(prefix).await?).filter(|bytes| bytes.len() <= MAX_TEXT))
+    }
+
+    /// Revalidates the client after a read, and yields before a large body is parsed.
+    async fn after_read(&mut self, bytes: Result<Bytes, HttpError>) -> Result<Bytes, HttpError> {
+        self.require_open()?;
+        let bytes = bytes?;
+        self.has_large_body = bytes.len() >= LARGE_BODY_BYTES;
+        if self.has_large_body {
+            rt::acquire_time_slice().await;
+        }
+        self.caller.refresh();
+        Ok(bytes)
+    }
+
+    /// Authorizes the channels in the request path before the body is buffered or parsed.
+    fn authorize_head(&self, request: &Request<'_>) -> Result<(), HttpError> {
+        let server = &self.shared.server;
+        let segment = |index: usize| request.path.get(index).map(|segment| &**segment);
+        match (request.method, segment(0), segment(1)) {
+            // Commands, uploads and the Matrix gateway do not specify their channel in the path.
+            (_, Some("v1"), _) => {}
+            (_, Some("_matrix"), _) if request.path.len() == 4 => {}
+            ("PUT" | "POST" | "DELETE", Some(topic), _)
+            | ("GET", Some(topic), Some("publish" | "send" | "trigger")) => {
+                self.caller.authorize(Permission::Write, SubjectKind::Channel, validate_channel_name(topic)?, &server.access)?;
+            }
+            (_, Some(topics), _) => {
+                operations::check_channel_count(
+                    topics.split(',').count(),
+                    server.hub.limits.max_subscriptions,
+                )?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Stores a file for the channel or user given in the query string, without publishing a
+    /// message.
+    async fn upload(&mut self, request: &Request<'_>, body: &mut Body) -> Result<Response, HttpError> {
+        let usage = || ProtocolError::bad_argument("missing or invalid recipient: expected ?for=CHANNEL or ?for=person:NAME");
+        let Subject { kind, pattern } = request.query_parameter(&["for"]).ok_or_else(usage)?.parse()?;
+        if kind == SubjectKind::Service {
+            return Err(usage().into());
+        }
+        let name = request.parameter(publication::parameter_names("filename")).unwrap_or_default();
+        let file = NewFile { name: &name, kind, subject: &pattern, message_bytes: 0 };
+        Ok(response::json(&attachments::UploadResponse { attachment: self.store_file(file, request, body).await? }))
+    }
+
+    /// Routes a request whose body cannot be a file upload.
+    async fn route(
+        &mut self,
+        path: &[&str],
+        request: &Request<'_>,
+        source: &mut Body,
+    ) -> Result<Response, HttpError> {
+        let shared = self.shared.clone();
+        let body = &self.read_body(source).await?;
+        let not_found = || HttpError::new(40401, "page not found");
+        let publication = match (request.method, path) {
+            ("PUT" | "POST", []) => self.finish_draft(Draft::from_json(request, body)?).await?,
+            ("POST", ["_matrix", "push", "v1", "notify"]) => {
+                match publication::from_matrix(body, &self.base_url(request))? {
+                    Ok(publication) => publication,
+                    Err(key) => return Ok(response::json(&json!({"rejected": [key]}))),
+                }
+            }
+            ("OPTIONS", _) => {
+                return Ok(response::empty(StatusCode::OK)
+                    .with_header(header::ACCESS_CONTROL_ALLOW_METHODS, "GET, PUT, POST, PATCH, DELETE")
+                    .with_header(header::ACCESS_CONTROL_ALLOW_HEADERS, "*, Authorization")
+                    .with_header(header::ACCESS_CONTROL_MAX_AGE, "86400"))
+            }
+            (_, ["v1", rest @ ..]) if request.method != "GET" || !rest.is_empty() => {
+                return Box::pin(self.route_api(rest, request, body)).await
+            }
+            ("GET", _) => return Box::pin(self.route_get(&shared, path, request)).await?.ok_or_else(not_found),
+            ("PUT" | "POST", [topic, sequence, "clear" | "read"]) => {
+                publication::control_message(topic, "message_clear", sequence)?
+            }
+            ("DELETE", [topic, sequence]) => return Box::pin(self.delete(topic, sequence)).await,
+            _ => return Err(not_found()),
+        };
+        self.publish(publication, request, source).await
+    }
+
+    /// Routes a request under `/v1`.
+    async fn route_api(
+        &mut self,
+        path: &[&str],
+        request: &Request<'_>,
+        body: &Bytes,
+    ) -> Result<Response, HttpError> {
+        match (request.method, path) {
+            ("GET", ["stats"]) => Ok(response::json(&account::Stats::from(self.stats().await?))),
+            ("GET", ["connect"]) => {
+                let response = upgrade(request, None)?;
+                self.switch_protocol(true, |Session { shared, client, .. }, turn| {
+                    let inner = (shared.native_protocol)(client, turn);
+                    Ok(Box::new(WebSocketTunnel::native(shared.server.clone(), client, inner)))
+                })
+                .await?;
+                Ok(response)
+            }
+            ("GET", ["health"]) => Ok(response::json(&account::Health::new(&self.shared.server))),
+            ("GET", ["version"]) => Ok(response::json(&account::VERSION)),
+            ("GET", ["account"]) => {
+                Ok(response::json(&account::Account::new(&self.caller, &self.shared.server)))
+            }
+            ("POST", ["account", "token"]) => {
+                let arguments = account::token_arguments(&self.caller, body)?;
+                self.run_command(command_spec(Op::Token), request, arguments.as_bytes()).await
+            }
+            (_, [name]) => self.run_command(commands::find(name)?, request, body).await,
+            _ => Err(HttpError::new(40401, "page not found")),
+        }
+    }
+
+    /// Routes a `GET` or `HEAD` request outside `/v1`. Returns `None` if no route matches.
+    async fn route_get(
+        &mut self,
+        shared: &HttpContext,
+        path: &[&str],
+        request: &Request<'_>,
+    ) -> Result<Option<Response>, HttpError> {
+        let server = &shared.server;
+        let response = match path {
+            [] | [_] if request.is_websocket_upgrade() => {
+                // Many clients are configured with only a host and port, so the root path selects
+                // the first protocol.
+                let found =
+                    shared.websocket_protocols.iter().find(|(name, _)| path.first().is_none_or(|path| path == name));
+                let (name, factory) = found.ok_or_else(|| {
+                    HttpError::new(40401, "unknown WebSocket endpoint; subscribe to a channel at /CHANNEL/ws")
+                })?;
+                let response = upgrade(request, Some(name))?;
+                self.switch_protocol(true, |Session { client, .. }, turn| {
+                    Ok(Box::new(WebSocketTunnel::byte_stream(server.clone(), client, factory(client, turn))))
+                })
+                .await?;
+                response
+            }
+            ["openapi.json"] => response::ok(JSON, openapi::document().await),
+            ["metrics"] => {
+                let stats = self.stats().await?;
+                let scrape = shared.metrics.scrape(server, &stats, self.client.tenant().id);
+                response::ok(metrics::MEDIA_TYPE, self.wait_for(scrape).await)
+            }
+            [_] if request.is_enabled(&["up", "unifiedpush"]) => {
+                response::ok(JSON, "{\"unifiedpush\":{\"version\":1}}\n")
+            }
+            // Browsers get the web client, both at the root and at any channel path.
+            [] | [_] if request.header("accept").is_some_and(|types| types.contains("text/html")) => {
+                return Ok(web::respond("index.html", request).await)
+            }
+            [] | [_] => response::ok(TEXT, format!("{WELCOME}{}\n", server.hub.name)),
+            ["static", file @ ..] => return Ok(web::respond(&file.join("/"), request).await),
+            ["_matrix", "push", "v1", "notify"] => {
+                response::ok(JSON, "{\"unifiedpush\":{\"gateway\":\"matrix\"}}\n")
+            }
+            ["file", name] => {
+                let files =
+                    shared.files.clone().ok_or_else(|| HttpError::new(40401, "attachments are disabled on this server"))?;
+                server.admit_public(&self.client, Now::read().instant)?;
+                let file = self.wait_for(files.find((*name).to_owned(), self.client.tenant().id)).await?;
+                let file = file.ok_or_else(|| HttpError::new(40401, "file not found"))?;
+                attachments::download(files, name, file, request, self)?
+            }
+            [topics, "auth"] => {
+                for topic in topics.split(',') {
+                    self.caller.authorize(Permission::Read, SubjectKind::Channel, topic, &server.access)?;
+                }
+                response::json(&account::Authorized { success: true })
+            }
+            [topics, name] => match stream::STREAM_KINDS.iter().find(|kind| kind.name == *name) {
+                Some(kind) => self.subscribe(kind, topics, request).await?,
+                None => return Ok(None),
+            },
+            _ => return Ok(None),
+        };
+        Ok(Some(response))
+    }
+
+    /// Responds with a message stream.
+    async fn subscribe(
+        &mut self,
+        kind: &'static stream::StreamKind,
+        topics: &str,
+        request: &Request<'_>,
+    ) -> Result<Response, HttpError> {
+        let server = self.shared.server.clone();
+        let upgrade = (kind.name == "ws").then(|| upgrade(request, None)).transpose()?;
+        let mut stream_request = StreamRequest::parse(&server, &self.client, kind, topics, request)?;
+        if stream_request.reads_history_only() {
+            // Check up front, because an HTTP status is the only error signal that all clients
+            // understand.
+            self.wait_for(operations::check_database(&server, &self.caller)).await?;
+        }
+        if let Some(patterns) = stream_request.scheduled_patterns(request) {
+            stream_request.add_scheduled(
+                &self.wait_for(operations::list_scheduled(&server, &self.caller, patterns)).await?,
+            );
+        }
+
+        let is_poll = stream_request.is_poll();
+        let start = |session: &mut Session, turn: &mut TurnContext| -> Result<Box<dyn Protocol>, HttpError> {
+            Ok(Box::new(stream_request.start(&server, &session.client, turn)?))
+        };
+        if let Some(response) = upgrade {
+            self.switch_protocol(true, start).await?;
+            return Ok(response);
+        }
+
+        let pipe = self.pipe.clone();
+        let body = futures::stream::poll_fn(move |context| pipe.poll_take(context)).map_ok(Bytes::from);
+        let response = if request.is_head {
+            response::stream(kind.media_type, body)
+        } else if is_poll {
+            response::stream(kind.media_type, body.take_until(self.begin_poll(start).await?))
+        } else {
+            self.switch_protocol(false, start).await?;
+            response::stream(kind.media_type, body)
+        };
+        // `X-Accel-Buffering` stops nginx from buffering the stream.
+        Ok(response.with_header(header::CACHE_CONTROL, "no-cache").with_header("x-accel-buffering", "no"))
+    }
+
+    /// Returns the server's statistics, if the caller is permitted to read them.
+    async fn stats(&mut self) -> Result<StatsReply, HttpError> {
+        let command = Command { spec: command_spec(Op::Stats), id: None, values: [None; MAX_ARGS] };
+        self.run_turn(|Session { shared, caller, .. }, turn| {
+            match operations::run(Call { server: &shared.server, caller, command: &command, turn })? {
+                Outcome::Reply(Reply::Stats(stats)) => Ok(*stats),
+                _ => Err(HttpError::new(50001, "statistics are unavailable")),
+            }
+        })
+        .await
+    }
+
+    /// Renders the draft's templates on the worker thread and validates the result.
+    async fn finish_draft<'a>(&self, mut draft: Draft<'_, 'a>) -> Result<Publication<'a>, HttpError> {
+        if let Some(job) = draft.take_template() {
+            let server = &self.shared.server;
+            // A JSON body specifies its own channel, which `authorize_head` has not checked.
+            self.caller.authorize(Permission::Write, SubjectKind::Channel, validate_channel_name(&draft.channel)?, &server.access)?;
+            let rendering = BlockingTask::start(&server.templates, &self.client, move || job.render())?;
+            wait_until(&self.client, || !self.client.is_waiting()).await;
+            let rendered =
+                rendering.take().ok_or_else(|| HttpError::new(50001, "template rendering failed"))?;
+            draft.set_rendered(rendered?);
+        }
+        draft.finish()
+    }
+
+    /// Publishes or schedules a message, and echoes it in the response. If the publication has a
+    /// file, it is read from `body`.
+    async fn publish(
+        &mut self,
+        publication: Publication<'_>,
+        request: &Request<'_>,
+        body: &mut Body,
+    ) -> Result<Response, HttpError> {
+        let Publication { channel, text, mut headers, due, is_transient, filename, reply } = publication;
+        let scope = if is_transient { DeliveryScope::Transient } else { DeliveryScope::Cluster };
+        let mut file = None;
+        if let Some(name) = &filename {
+            if due.as_ref().is_some_and(|due| due.at_ms >= Now::read().unix_ms + RETENTION_MS) {
+                return Err(HttpError::new(
+                    40015,
+                    "the attachment would expire before the message is published; attachments expire after 7 days",
+                ));
+            }
+            let grant = self.shared.server.authorize_publish(&self.caller, &channel, Now::read())?;
+            let message_bytes = text.len() + headers.bytes();
+            let new_file = NewFile { name, kind: SubjectKind::Channel, subject: grant.name(), message_bytes };
+            let stored = file.insert(Box::pin(self.store_file(new_file, request, body)).await?);
+            headers.set("attachment", &serde_json::to_string(stored).unwrap_or_default());
+        }
+
+        let key = headers.get("sequence");
+        let response_fields = reply.map_or_else(|| encode_response_fields(&channel, &headers, &text), str::to_owned);
+
+        let published = self.execute(Some(&response_fields), |server, caller, turn| {
+            let arguments = [
+                ("channel", Some(Value::Text(&channel))),
+                ("key", key.as_deref().map(Value::Text)),
+                ("data", Some(Value::Text(&text))),
+                ("headers", headers.as_json().map(Value::Json)),
+            ];
+            let command =
+                ntfy_command(if due.is_some() { Op::Schedule } else { Op::Publish }, &response_fields, &arguments);
+            if file.is_some() {
+                // The rate limit was charged before the upload. The next turn restores the limiter.
+                caller.rate = None;
+            }
+            match due {
+                Some(due) => {
+                    operations::schedule_notification(Call { server, caller, command: &command, turn }, due)
+                }
+                None => operations::publish_one(server, caller, &command, scope, turn),
+            }
+        });
+        let result = published.await;
+
+        // Discard the file only on a 4xx status. After any other failure, the message may have been
+        // delivered.
+        let status =
+            result.as_ref().map_or_else(HttpError::status, |response| response.status().as_u16().into());
+        if let Some(file) = file.filter(|_| (400..500).contains(&status)) {
+            self.discard_file(&file);
+        }
+        result
+    }
+
+    /// Cancels any scheduled message with the given sequence id, and publishes an event that
+    /// removes the notification from subscribers.
+    async fn delete(&mut self, topic: &str, sequence: &str) -> Result<Response, HttpError> {
+        let Publication { channel, text, headers, .. } =
+            publication::control_message(topic, "message_delete", sequence)?;
+        let response_fields = encode_response_fields(&channel, &headers, &text);
+        let publish = move |context: RequestContext<'_>, was_only_scheduled| {
+            if was_only_scheduled {
+                return operations::reply_done("");
+            }
+            let arguments = [
+                ("channel", Some(Value::Text(&channel))),
+                ("data", Some(Value::Text(&text))),
+                ("headers", headers.as_json().map(Value::Json)),
+            ];
+            let command = ntfy_command(Op::Publish, context.id.unwrap_or_default(), &arguments);
+            operations::publish_one(context.server, context.caller, &command, DeliveryScope::Cluster, context.turn)
+        };
+
+        let id = Some(response_fields.as_str());
+        self.execute(id, |server, caller, turn| {
+            operations::cancel_notification(RequestContext { server, caller, id, turn }, topic, sequence, publish)
+        })
+        .await
+    }
+
+    /// Returns the hub's base URL as seen by the sender of `request`.
+    pub(crate) fn base_url(&self, request: &Request<'_>) -> String {
+        if let Some(url) = &self.shared.web.base_url {
+            return url.clone();
+        }
+        let is_encrypted = self.client.stream().is_some_and(|stream| stream.is_encrypted())
+            || request.header("x-forwarded-proto") == Some("https");
+        let scheme = if is_encrypted { "https" } else { "http" };
+        format!("{scheme}://{}", request.header("host").unwrap_or_default())
+    }
+
+    /// Executes a hub command and returns its reply as the response.
+    async fn run_command(
+        &mut self,
+        spec: &'static CommandSpec,
+        request: &Request<'_>,
+        body: &[u8],
+    ) -> Result<Response, HttpError> {
+        let arguments = Arguments::parse(spec, request, body)?;
+        let command = &arguments.to_command(spec)?;
+        self.execute(None, |server, caller, turn| match spec.op {
+            Op::Publish => operations::publish_one(server, caller, command, DeliveryScope::Cluster, turn),
+            _ => operations::run(Call { server, caller, command, turn }),
+        })
+        .await
+    }
+}
+
+/// The text served to non-browser clients in place of the web client. The hub's name is appended.
+const WELCOME: &str = "This is a Hubbub hub.\n\n  \
+    curl -d 'disk full' HOST/ops      publish to the channel ops\n  \
+    curl -N HOST/ops/json             receive its messages, also as sse, raw and ws\n  \
+    curl HOST/v1/channels             run a command; see /openapi.json\n\nName: ";
+
+fn command_spec(op: Op) -> &'static CommandSpec {
+    COMMANDS.iter().find(|spec| spec.op == op).expect("every command is in the table")
+}
+
+/// Builds a command, ignoring any `arguments` that it does not accept. `response_fields` comes from
+/// [`encode_response_fields`].
+fn ntfy_command<'a>(op: Op, response_fields: &'a str, arguments: &[(&str, Option<Value<'a>>)]) -> Command<'a> {
+    let mut command = Command { spec: command_spec(op), id: Some(response_fields), values: [None; MAX_ARGS] };
+    for (name, value) in arguments {
+        if let Some(index) = command.spec.args.iter().position(|arg| arg.name == *name) {
+            command.values[index] = *value;
+        }
+    }
+    command
+}
+
+/// Encodes the fields of an ntfy response that follow `id` and `time`.
+fn encode_response_fields(channel: &str, headers: &Headers<'_>, text: &str) -> String {
+    let mut response_fields = Vec::new();
+    message::push_remaining_fields(channel, headers, Payload::Text(text), &mut response_fields);
+    String::from_utf8(response_fields).unwrap_or_default()
+}

@@ -1,0 +1,76 @@
+//! Finite streamed responses: polls and downloads. The next request on the connection waits until
+//! they complete.
+
+use crate::protocols::http::error::HttpError;
+use super::Session;
+use crate::net::connection_handler::{wait_until, Input, Protocol};
+use futures::channel::oneshot;
+use futures::future::BoxFuture;
+use hubbub_hub::{TurnContext, FlowControl, Stream};
+use std::net::Shutdown;
+
+/// Work that continues after a handler returns, while hyper sends the response body.
+///
+/// It cannot run inside the body stream, because hyper stops polling the body while the client is
+/// not reading.
+pub enum Completion {
+    /// Runs the protocol that produces the body, then signals the end of the body.
+    Poll(Box<dyn Protocol>, oneshot::Sender<()>),
+    /// Waits until the body is dropped.
+    Download(oneshot::Receiver<()>),
+}
+
+impl Session {
+    /// Starts a protocol that writes the response body to the pipe. The returned future resolves
+    /// once all of its output is sent.
+    pub async fn begin_poll(
+        &mut self,
+        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+    ) -> Result<BoxFuture<'static, ()>, HttpError> {
+        let (sender, sent) = oneshot::channel();
+        self.completion = Some(Completion::Poll(self.start_protocol(FlowControl::Bounded, start).await?, sender));
+        Ok(Box::pin(async {
+            if sent.await.is_err() {
+                // The hub closed the client, so the body ends when the pipe closes.
+                std::future::pending::<()>().await;
+            }
+        }))
+    }
+
+    /// Holds the request's leases until the returned guard is dropped.
+    pub fn begin_download(&mut self) -> oneshot::Sender<()> {
+        let (guard, dropped) = oneshot::channel();
+        self.completion = Some(Completion::Download(dropped));
+        guard
+    }
+
+    /// Completes a response and prepares the connection for the next request.
+    pub async fn complete_response(&mut self, completion: Completion) {
+        match completion {
+            Completion::Poll(mut protocol, sent) => {
+                if self.run_to_end(&mut *protocol).await.is_err() {
+                    if protocol.has_work() {
+                        // Omitting the final chunk lets the client detect that the response is
+                        // truncated.
+                        self.pipe.shutdown(Shutdown::Both);
+                    }
+                    return;
+                }
+                let _ = sent.send(());
+                self.client.end_stream();
+                self.pipe.set_flow(FlowControl::Unbounded);
+            }
+            Completion::Download(dropped) => drop(dropped.await),
+        }
+        self.release();
+    }
+
+    /// Drives a protocol to completion without input. Fails if the hub closes the client first.
+    async fn run_to_end(&mut self, protocol: &mut dyn Protocol) -> Result<(), HttpError> {
+        while !protocol.is_finished() {
+            wait_until(&self.client, || !protocol.is_blocked()).await;
+            self.run_turn(|_, turn| Ok(protocol.on_data(turn, Input::Borrowed(&[])))).await?;
+        }
+        Ok(())
+    }
+}

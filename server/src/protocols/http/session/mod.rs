@@ -1,0 +1,395 @@
+//! Per-connection state: authenticates each request and executes commands for the handlers.
+
+pub(crate) mod completion;
+pub(crate) mod credentials;
+pub(crate) mod origin;
+pub(crate) mod proxy;
+
+use self::completion::Completion;
+use self::credentials::Credentials;
+use super::routes::metrics::Metrics;
+use super::error::HttpError;
+use super::request::Request;
+use super::response::{self, Response};
+use super::transport::Activity;
+
+use crate::config::WebConfig;
+use crate::engine::attachments::Attachments;
+use crate::net::connection_handler::{wait_until, Protocol, PUBLISHER_PAUSE};
+use crate::net::listener::ProtocolFactory;
+use crate::net::writer::Writer;
+use crate::operations::{Caller, PendingLogin, CommandSlot, Outcome, Server};
+use crate::rt;
+use hubbub_hub::{TurnContext, Client, FlowControl, Now, PendingCommand, Pipe, ANONYMOUS_PREFIX};
+use hubbub_shared::names::ClientName;
+use hubbub_shared::protocol::error::ProtocolError;
+use parking_lot::Mutex;
+use std::future::{poll_fn, Future};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+
+/// State shared by all HTTP connections.
+pub struct HttpContext {
+    pub server: Arc<Server>,
+    /// The HTTP configuration, including the base URL, allowed origins and trusted proxies.
+    pub web: WebConfig,
+    /// The attachment store, or `None` if attachments are disabled.
+    pub files: Option<Arc<Attachments>>,
+    /// State retained between scrapes of `/metrics`.
+    pub metrics: Metrics,
+    /// Creates the native protocol for WebSockets at `/v1/connect`.
+    pub native_protocol: ProtocolFactory,
+    /// Other protocols available over WebSockets, keyed by the name used as both path and
+    /// subprotocol. They receive raw message payloads and write WebSocket frames themselves.
+    pub websocket_protocols: Vec<(&'static str, ProtocolFactory)>,
+    /// The total number of requests counted by [`Session::count_request`].
+    pub request_count: AtomicU64,
+}
+
+/// The protocol that takes over a connection after a response.
+pub enum Successor {
+    /// A protocol whose output becomes the response body.
+    Body(Box<dyn Protocol>),
+    /// A protocol that takes over the socket after a 101 response.
+    Upgrade(Box<dyn Protocol>),
+}
+
+/// The state of one HTTP connection.
+pub struct Session {
+    pub shared: Arc<HttpContext>,
+    pub client: Arc<Client>,
+    pub caller: Caller,
+    pub pipe: Arc<Pipe>,
+    pub activity: Arc<Mutex<Activity>>,
+    /// Whether the current request body is large enough to fill subscribers' outboxes.
+    pub has_large_body: bool,
+    /// Whether the current request may skip waiting for the flush to subscribers, because a later
+    /// pipelined request will wait.
+    pub is_batched: bool,
+    /// The remaining work for the current response.
+    pub completion: Option<Completion>,
+    writer: Arc<Writer>,
+    successor: Arc<Mutex<Option<Successor>>>,
+    /// The credentials of the last login. A proxy may send requests from many users over one
+    /// connection.
+    credentials: Option<Credentials>,
+    /// The ACL version at the last login. When it changes, the credentials are verified again.
+    acl_version: u64,
+    /// Whether the previous request set a client name.
+    is_named: bool,
+    /// Whether a trusted proxy has forwarded a request on this connection.
+    is_forwarded: bool,
+    /// The value of [`HttpContext::request_count`] at this connection's previous request.
+    last_request: Option<u64>,
+}
+
+impl Session {
+    /// Creates the session of a client whose output goes to `pipe`.
+    pub fn new(
+        shared: &Arc<HttpContext>,
+        writer: &Arc<Writer>,
+        client: &Arc<Client>,
+        pipe: &Arc<Pipe>,
+        activity: &Arc<Mutex<Activity>>,
+        successor: &Arc<Mutex<Option<Successor>>>,
+    ) -> Session {
+        Session {
+            shared: shared.clone(),
+            client: client.clone(),
+            caller: Caller::new(client.clone()),
+            pipe: pipe.clone(),
+            activity: activity.clone(),
+            has_large_body: false,
+            is_batched: false,
+            completion: None,
+            writer: writer.clone(),
+            successor: successor.clone(),
+            credentials: None,
+            acl_version: 0,
+            is_named: false,
+            is_forwarded: false,
+            last_request: None,
+        }
+    }
+
+    /// Counts a request. Returns `true` if another connection has had a request since this
+    /// connection's previous one.
+    pub fn count_request(&mut self) -> bool {
+        let count = self.shared.request_count.fetch_add(1, Ordering::Relaxed);
+        self.last_request.replace(count).is_some_and(|last| last + 1 < count)
+    }
+
+    /// Fails with 503 if the hub has closed the client. A closed client no longer receives
+    /// permission updates.
+    pub fn require_open(&self) -> Result<(), HttpError> {
+        if self.client.outbox.is_open() { Ok(()) } else { Err(closed_error()) }
+    }
+
+    /// Runs `work` in a turn and waits until the output it queued for other clients has been
+    /// flushed.
+    ///
+    /// Fails without running `work` if the client is closed.
+    pub async fn run_turn<T>(
+        &mut self,
+        work: impl FnOnce(&mut Session, &mut TurnContext) -> Result<T, HttpError>,
+    ) -> Result<T, HttpError> {
+        if self.has_large_body && self.writer.is_overloaded() {
+            rt::acquire_time_slice().await;
+        }
+        self.require_open()?;
+        self.caller.refresh();
+
+        let writer = self.writer.clone();
+        let mut turn = TurnContext::new(Now::read());
+        turn.start_timing();
+        let ((result, should_yield, has_output), flush) = writer.run_turn(turn, |turn| {
+            let result = work(self, turn);
+            turn.record_command();
+            (result, turn.should_yield(), turn.take_dirty(&self.client))
+        });
+        if has_output {
+            // This flush only copies to the pipe, so deferring it to the end of the turn gains
+            // nothing.
+            writer.flush(&self.client);
+        }
+
+        let needs_backpressure = flush.congested && (should_yield || self.has_large_body);
+        if !self.is_batched || should_yield || self.has_large_body {
+            flush.wait(&writer).await;
+        }
+        if needs_backpressure {
+            rt::sleep(PUBLISHER_PAUSE).await;
+        } else if should_yield {
+            rt::acquire_time_slice().await;
+        }
+        result
+    }
+
+    /// Executes a command to completion and returns its reply. See [`response::REPLIES`] for the
+    /// meaning of `id`.
+    pub async fn execute(
+        &mut self,
+        id: Option<&str>,
+        start: impl FnOnce(&Server, &mut Caller, &mut TurnContext) -> Result<Outcome, ProtocolError>,
+    ) -> Result<Response, HttpError> {
+        let client = self.client.clone();
+        let mut command_slot = CommandSlot::default();
+        self.run_turn(|Session { shared, caller, .. }, turn| {
+            let outcome = start(&shared.server, caller, turn)?;
+            command_slot.handle_outcome(&client, id, outcome, &shared.server, turn);
+            Ok(())
+        })
+        .await?;
+        while !command_slot.is_empty() {
+            wait_until(&client, || !command_slot.is_blocked(&client)).await;
+            let resumed = self.run_turn(|Session { shared, caller, .. }, turn| {
+                command_slot.resume(caller, &shared.server, turn);
+                Ok(())
+            });
+            if resumed.await.is_err() {
+                break;
+            }
+        }
+        drop(command_slot);
+
+        let mut received = Vec::new();
+        while let Some(Ok(bytes)) = poll_fn(|context| self.pipe.poll_take(context)).await {
+            received = if received.is_empty() { bytes } else { [received, bytes].concat() };
+            if let Some(response) = response::decode_reply(&mut received) {
+                // The next request must not overtake work still pending from this one.
+                wait_until(&client, || !client.is_waiting()).await;
+                return Ok(response);
+            }
+        }
+        Err(closed_error())
+    }
+
+    /// Awaits server-side work. In the meantime the connection does not time out, and a drain waits
+    /// for it.
+    pub async fn wait_for<T>(&self, work: impl Future<Output = T>) -> T {
+        let pending = PendingCommand::new(&self.client);
+        let output = work.await;
+        drop(pending);
+        // A draining server waits for this counter to change.
+        self.shared.server.hub.counters.replies.add(1);
+        output
+    }
+
+    /// Hands the connection to the protocol created by `start` once the response has begun.
+    pub async fn switch_protocol(
+        &mut self,
+        is_upgrade: bool,
+        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+    ) -> Result<(), HttpError> {
+        let protocol =
+            self.start_protocol(if is_upgrade { FlowControl::Paused } else { FlowControl::Bounded }, start).await?;
+        *self.successor.lock() =
+            Some(if is_upgrade { Successor::Upgrade(protocol) } else { Successor::Body(protocol) });
+        Ok(())
+    }
+
+    /// Sets the pipe's flow control and runs `start`. On failure, flow control is reset.
+    pub async fn start_protocol(
+        &mut self,
+        flow: FlowControl,
+        start: impl FnOnce(&mut Session, &mut TurnContext) -> Result<Box<dyn Protocol>, HttpError>,
+    ) -> Result<Box<dyn Protocol>, HttpError> {
+        self.pipe.set_flow(flow);
+        self.run_turn(start).await.inspect_err(|_| self.pipe.set_flow(FlowControl::Unbounded))
+    }
+
+    /// Authenticates a request and checks the sender's quota and origin.
+    pub async fn admit(&mut self, request: &Request<'_>) -> Result<(), HttpError> {
+        let shared = self.shared.clone();
+        let HttpContext { server, web, .. } = &*shared;
+        let forwarded = proxy::forwarded_for(&web.trusted_proxies, request, self.client.addr.ip());
+        self.is_forwarded |= forwarded.is_some();
+        let credentials = Credentials::from_request(request);
+        let login = if self.is_forwarded || self.is_named || !self.is_logged_in_with(&credentials) {
+            let login = self.run_turn(|session, turn| {
+                session.apply_forwarded_addr(forwarded, server, turn)?;
+                session.begin_login(credentials, server, turn)
+            });
+            login.await?
+        } else {
+            // The credentials match the previous request, so no turn is needed.
+            self.require_open()?;
+            self.caller.refresh();
+            None
+        };
+        if let Some((mut pending_login, credentials)) = login {
+            loop {
+                wait_until(&self.client, || !self.client.is_waiting()).await;
+                let polled = self.run_turn(|session, turn| Ok(pending_login.poll(server, &session.client, turn)));
+                if let Some(result) = polled.await? {
+                    break self.finish_login(result, credentials, server)?;
+                }
+            }
+        }
+
+        if self.is_forwarded {
+            server.assign_tenant(&self.client, self.caller.login.as_deref(), Now::read().instant)?;
+            self.caller.refresh();
+        }
+        server.require_admitted(Some(&self.client))?;
+        let is_authenticated = self.caller.login.as_ref().is_some_and(|login| login.is_authenticated());
+        if !is_authenticated && !origin::is_public(request) {
+            origin::check(web, request, server.access.has_any_permission(None, None))?;
+        }
+        origin::check_get_publish(request, is_authenticated)
+    }
+
+    /// Releases the leases of a request. A proxied connection releases all its leases, because the
+    /// next request may belong to another tenant.
+    pub fn release(&self) {
+        self.shared.server.end_public(&self.client);
+        if self.is_forwarded && self.successor.lock().is_none() {
+            self.shared.server.park(&self.client, Now::read().instant);
+        }
+    }
+
+    /// Sets the client's address to the request's originating address. Fails if that address is
+    /// banned.
+    fn apply_forwarded_addr(
+        &mut self,
+        forwarded: Option<IpAddr>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<(), HttpError> {
+        if !self.is_forwarded {
+            return Ok(());
+        }
+
+        let addr = forwarded.unwrap_or(self.client.addr.ip());
+        if addr != self.client.ip() {
+            self.client.set_ip(addr);
+            // A new address inherits no state from the previous one. Even identical credentials
+            // must pass the login throttle.
+            self.credentials = None;
+            server.log_out(&self.client, turn);
+            // An address that is over quota may still log in.
+            let _ = server.assign_tenant(&self.client, None, turn.now.instant);
+            server.hub.notify_client_updated(&self.client, turn);
+            self.caller.refresh();
+        }
+        server.access.check_address(addr, turn.now.unix_ms)?;
+        Ok(())
+    }
+
+    /// Renames the client if `name` is valid and available.
+    fn try_set_name(&mut self, name: &str, server: &Server, turn: &mut TurnContext) {
+        if let Some(name) = ClientName::parse(name).ok().filter(|name| *name != self.client.name()) {
+            let _ = server.rename(&mut self.caller, name, turn);
+        }
+    }
+
+    /// Returns `true` if the credentials match the last login and need no reverification.
+    fn is_logged_in_with(&self, credentials: &Option<Credentials>) -> bool {
+        *credentials == self.credentials
+            && (credentials.is_none() || self.acl_version == self.shared.server.access.acl_version(None))
+    }
+
+    /// Logs in with a request's credentials, unless they match the previous request. Returns the
+    /// pending login if password verification must be awaited.
+    fn begin_login(
+        &mut self,
+        mut credentials: Option<Credentials>,
+        server: &Server,
+        turn: &mut TurnContext,
+    ) -> Result<Option<(PendingLogin, Credentials)>, HttpError> {
+        if !server.access.has_accounts() {
+            // Without accounts there is nothing to verify, but the user name still becomes the
+            // client name.
+            match credentials.take_if(|credentials| credentials.name.is_some()).and_then(|credentials| credentials.name) {
+                Some(name) => self.try_set_name(&name, server, turn),
+                // The previous request may have come from a different user.
+                None if self.is_named => {
+                    server.log_out(&self.client, turn);
+                    self.caller.refresh();
+                }
+                None => {}
+            }
+            self.is_named = !self.client.name().as_str().starts_with(ANONYMOUS_PREFIX);
+        }
+        if self.is_logged_in_with(&credentials) {
+            return Ok(None);
+        }
+
+        if self.credentials.take().is_some() {
+            server.log_out(&self.client, turn);
+            self.caller.refresh();
+        }
+        let Some(credentials) = credentials else { return Ok(None) };
+        match server.log_in(&self.client, credentials.name.as_deref(), &credentials.secret, turn) {
+            Ok(Some(pending_login)) => Ok(Some((pending_login, credentials))),
+            result => self.finish_login(result.map(drop), credentials, server).map(|()| None),
+        }
+    }
+
+    fn finish_login(
+        &mut self,
+        result: Result<(), ProtocolError>,
+        credentials: Credentials,
+        server: &Server,
+    ) -> Result<(), HttpError> {
+        self.caller.refresh();
+        match result {
+            Ok(()) => {
+                self.credentials = Some(credentials);
+                self.acl_version = server.access.acl_version(None);
+            }
+            // A hub without accounts ignores invalid credentials.
+            Err(_) if !server.access.has_accounts() => {}
+            Err(rejection) => {
+                let error = HttpError::from(rejection);
+                return Err(HttpError { code: if error.status() == 429 { 42909 } else { 40101 }, ..error });
+            }
+        }
+        Ok(())
+    }
+}
+
+fn closed_error() -> HttpError {
+    HttpError::new(50301, "connection closed by the hub; retry the request")
+}

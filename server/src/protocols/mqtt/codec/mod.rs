@@ -1,0 +1,7 @@
+//! The MQTT wire format: packet constants, decoding, encoding, and conversion to hub messages.
+
+pub(crate) mod message;
+pub(crate) mod packet;
+pub(crate) mod decode;
+pub(crate) mod encode;
+

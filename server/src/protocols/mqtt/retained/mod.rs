@@ -1,0 +1,453 @@
+//! Retained messages: a cache of the `mqtt_retained` table with a write-behind buffer.
+//!
+//! Updates are applied to the cache immediately. A single task saves them, coalesced by channel,
+//! and reads the changes made by peers. Without a store, retained messages exist only in the cache.
+//!
+//! An update whose publisher expects an acknowledgment is *staged*: it is not saved until the
+//! message's other commits have succeeded, and it is rolled back if the publish fails.
+//!
+//! A message can reach the cache before its live copy reaches local subscriptions, because that
+//! copy may be delayed by a commit, a cluster link or a session queue. The message is *settled*
+//! once all of these paths have been drained. Only then can a scan determine whether its
+//! subscription receives the live copy instead.
+
+pub(crate) mod scan;
+mod cache;
+#[cfg(test)]
+mod tests;
+
+pub use cache::RetainedMessage;
+
+use super::sessions::packet_ids::PacketIds;
+use super::quota;
+use crate::engine::{Barrier, Engine, Hint, Poller, POLL_INTERVAL};
+use crate::net::writer::Writer;
+use crate::operations::Server;
+use crate::rt;
+use cache::{charged_bytes, Cache};
+use event_listener::Event;
+use futures::channel::oneshot;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Client, CommitReceipt, Completion, Now, PendingCommand};
+use hubbub_shared::message::Message;
+use hubbub_shared::names::is_system_channel;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::repository::mqtt::retained::{self, Update};
+use hubbub_store::repository::mqtt::sessions;
+use hubbub_store::repository::FeedCursor;
+use parking_lot::Mutex;
+use std::collections::{BTreeSet, HashSet};
+use std::future::Future;
+use std::ops::Bound;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+/// How long a QoS 0 update is buffered. Matches the delay for the history of non-durable channels.
+const WRITE_BEHIND_DELAY: Duration = Duration::from_millis(200);
+/// How long a new subscription waits for a refresh before it is served from the possibly stale
+/// cache.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of buffered updates (roughly 10 MB) above which deletions of uncached messages are
+/// dropped.
+const MAX_BLIND_DELETIONS: usize = 50_000;
+/// The share of [`quota::capacity`] for retained messages.
+const CAPACITY_PERCENT: usize = 90;
+/// The number of rows applied to the cache per turn: roughly half a millisecond of work.
+const ROWS_PER_TURN: usize = 500;
+
+/// This server's view of the hub's retained messages.
+pub struct RetainedStore {
+    server: Arc<Server>,
+    state: Mutex<State>,
+    wake: Event,
+    /// Notified when an update is no longer staged.
+    unstaged: Event,
+    /// Makes the peers flush their buffers. Set when the task starts, so it is unset without a
+    /// store.
+    barrier: OnceLock<Arc<Barrier>>,
+}
+
+#[derive(Default)]
+struct State {
+    cache: Cache,
+    /// The numbers of the updates that must not be saved yet.
+    staged: BTreeSet<u64>,
+    save_at: Option<Instant>,
+    /// The updates whose publishers wait for the next commit.
+    awaited: Vec<AwaitedUpdate>,
+    /// Dropped when the task has saved the buffer and refreshed the cache.
+    waiters: Vec<oneshot::Sender<()>>,
+    /// Messages seen before this time are settled.
+    settled_at: Option<Instant>,
+    writes_failing: bool,
+    reads_failing: bool,
+}
+
+/// An update whose publisher waits for it to be committed.
+struct AwaitedUpdate {
+    channel: Arc<str>,
+    number: u64,
+    publisher: PendingCommand,
+}
+
+/// An update that waits for its message's other commits.
+struct StagedUpdate(Arc<RetainedStore>, AwaitedUpdate);
+
+impl Completion for StagedUpdate {
+    fn complete(self: Box<Self>, failure: Option<&ProtocolError>) {
+        let StagedUpdate(store, update) = *self;
+        let mut state = store.state.lock();
+        state.staged.remove(&update.number);
+        if let Some(error) = failure {
+            state.reject(&update, error);
+        } else if store.barrier.get().is_none() {
+            state.cache.commit(&update.channel, update.number, 0);
+        } else {
+            state.awaited.push(update);
+            state.save_within(Duration::ZERO, Instant::now());
+            store.wake.notify(1);
+        }
+        store.unstaged.notify(usize::MAX);
+    }
+}
+
+impl State {
+    /// Returns `true` if a message seen at `seen_at` is settled, or if a database failure makes
+    /// waiting pointless.
+    fn is_settled(&self, seen_at: Instant) -> bool {
+        Some(seen_at) < self.settled_at || self.reads_failing || self.writes_failing
+    }
+
+    fn reject(&mut self, update: &AwaitedUpdate, error: &ProtocolError) {
+        self.cache.roll_back(&update.channel, update.number);
+        update.publisher.fail(error);
+    }
+
+    /// Schedules a save within `delay`. Returns `true` if that is earlier than the current
+    /// schedule.
+    fn save_within(&mut self, delay: Duration, now: Instant) -> bool {
+        let is_earlier = self.save_at.is_none_or(|at| at > now + delay);
+        if is_earlier {
+            self.save_at = Some(now + delay);
+        }
+        is_earlier
+    }
+
+    fn add_waiter(&mut self) -> oneshot::Receiver<()> {
+        let (sender, receiver) = oneshot::channel();
+        self.waiters.push(sender);
+        receiver
+    }
+}
+
+impl RetainedStore {
+    /// Creates an empty cache.
+    pub fn new(server: &Arc<Server>) -> Arc<RetainedStore> {
+        Arc::new(RetainedStore {
+            server: server.clone(),
+            state: Mutex::default(),
+            wake: Event::new(),
+            unstaged: Event::new(),
+            barrier: OnceLock::new(),
+        })
+    }
+
+    /// Loads the cache and starts its task. Fails with `storage` if the database cannot be read.
+    pub async fn start(self: &Arc<Self>, engine: &Engine, writer: &Arc<Writer>) -> Result<(), ProtocolError> {
+        let mut task = SyncTask {
+            retained: self.clone(),
+            engine: engine.clone(),
+            cursor: FeedCursor::default(),
+            has_expired: false,
+        };
+        task.refresh().await?;
+
+        let this = self.clone();
+        let flush = move || this.clone().flush_staged();
+        let _ = self.barrier.set(Barrier::start("mqtt-retained", &self.server.cluster, writer, flush));
+        rt::spawn(task.run());
+        Ok(())
+    }
+
+    /// Returns the first message whose channel sorts at or after `from`.
+    pub fn first_from(&self, from: &str) -> Option<(Arc<str>, Arc<RetainedMessage>)> {
+        let state = self.state.lock();
+        let mut range = state.cache.messages.range::<str, _>((Bound::Included(from), Bound::Unbounded));
+        range.next().map(|(channel, message)| (channel.clone(), message.clone()))
+    }
+
+    /// Returns `true` if the live copy of `message` has reached every local subscription that will
+    /// receive it.
+    pub fn is_settled(&self, message: &RetainedMessage) -> bool {
+        self.barrier.get().is_none() || self.state.lock().is_settled(message.seen_at)
+    }
+
+    /// Checks that `owner` may retain a message.
+    ///
+    /// # Errors
+    /// Returns `not-allowed` for an inbox, and `too-many` if the quota would be exceeded.
+    pub fn check(&self, owner: Tenant, channel: &str, message: &Message<'_>) -> Result<(), ProtocolError> {
+        // Even read-only clients may publish to inboxes, which must not let them store data.
+        if is_system_channel(channel) {
+            return Err(ProtocolError::new(Code::NotAllowed, "messages to $inbox cannot be retained"));
+        }
+
+        let state = self.state.lock();
+        let replaced = state.cache.messages.get(channel).filter(|old| old.owner == owner);
+        let growth = charged_bytes(channel, message).saturating_sub(replaced.map_or(0, |old| charged_bytes(channel, &old.content)));
+        if growth == 0 || message.payload.get().is_empty() {
+            return Ok(());
+        }
+        let capacity = quota::capacity(&self.server.hub.limits) / 100 * CAPACITY_PERCENT;
+        state.cache.usage.check(owner, growth, capacity, "retained messages")
+    }
+
+    /// Retains a message that has passed [`RetainedStore::check`], saving it in the background. An
+    /// empty payload deletes the retained message.
+    pub fn set(&self, owner: Tenant, channel: &str, message: Message<'_>) {
+        let (channel, message) = (Arc::from(channel), to_retained(message, owner));
+        let mut state = self.state.lock();
+        let is_blind = message.is_none() && !state.cache.messages.contains_key(&channel);
+        if self.barrier.get().is_none() {
+            state.cache.put_stored(&channel, message);
+        } else if !is_blind || state.cache.unsaved().len() < MAX_BLIND_DELETIONS {
+            let now = Instant::now();
+            state.cache.replace(&channel, message, now);
+            if state.save_within(WRITE_BEHIND_DELAY, now) {
+                self.wake.notify(1);
+            }
+        }
+    }
+
+    /// Like [`RetainedStore::set`], but keeps `publisher` pending until the update is committed or
+    /// rolled back.
+    ///
+    /// Returns the receipt with which to publish the message.
+    pub fn stage(
+        self: &Arc<Self>,
+        owner: Tenant,
+        channel: &str,
+        message: Message<'_>,
+        publisher: PendingCommand,
+    ) -> CommitReceipt {
+        let (channel, message) = (Arc::from(channel), to_retained(message, owner));
+        let mut state = self.state.lock();
+        let number = state.cache.push(&channel, message, Instant::now());
+        state.staged.insert(number);
+        CommitReceipt::with_completion(StagedUpdate(self.clone(), AwaitedUpdate { channel, number, publisher }))
+    }
+
+    /// Blocks a client's acknowledgments until every update accepted so far by any server is cached
+    /// and settled.
+    ///
+    /// Without this, a new subscription could miss an update that it is too late to receive live,
+    /// or receive one twice. The wait times out if the database or a peer is unavailable.
+    /// `stored_messages` must complete once the live copies routed through the database have been
+    /// delivered.
+    pub fn catch_up(self: &Arc<Self>, client: &Arc<Client>, stored_messages: impl Future + Send + 'static) {
+        let Some(barrier) = self.barrier.get().cloned() else { return };
+        if self.state.lock().reads_failing {
+            return;
+        }
+
+        let (this, pending) = (self.clone(), PendingCommand::new(client));
+        rt::spawn(async move {
+            let _pending = pending;
+            let timeout = this.server.cluster.peer_timeout / 4;
+            let has_shared_database = this.server.engine().is_ok();
+            if has_shared_database {
+                barrier.wait(timeout).await;
+            }
+
+            let refreshed = this.state.lock().add_waiter();
+            this.wake.notify(1);
+            if rt::timeout_at(Instant::now() + REFRESH_TIMEOUT, refreshed).await.is_none() {
+                this.state.lock().reads_failing = true;
+            }
+
+            let (start, last_seen_at) = (Instant::now(), this.state.lock().cache.last_seen_at);
+            if last_seen_at.is_none_or(|at| this.state.lock().is_settled(at)) {
+                return;
+            }
+            if has_shared_database {
+                // Links are ordered, so each peer's reply follows the messages it sent earlier.
+                barrier.wait(timeout).await;
+            }
+            rt::timeout_at(Instant::now() + timeout.max(REFRESH_TIMEOUT), stored_messages).await;
+            let mut state = this.state.lock();
+            state.settled_at = state.settled_at.max(Some(start));
+        });
+    }
+
+    /// Saves the buffered updates that are not staged, unless the database is failing.
+    pub async fn flush(&self) {
+        let saved = {
+            let mut state = self.state.lock();
+            if state.cache.unsaved().len() == 0 || state.writes_failing {
+                return;
+            }
+            state.add_waiter()
+        };
+        self.wake.notify(1);
+        let _ = saved.await;
+    }
+
+    /// Like [`RetainedStore::flush`], but first waits for the currently staged updates.
+    async fn flush_staged(self: Arc<Self>) {
+        let last = self.state.lock().staged.last().copied();
+        loop {
+            let unstaged = self.unstaged.listen();
+            if self.state.lock().staged.first().is_none_or(|first| Some(*first) > last) {
+                break;
+            }
+            unstaged.await;
+        }
+        self.flush().await;
+    }
+}
+
+/// Converts a message to a cache entry. Returns `None` for an empty payload, which is a deletion.
+fn to_retained(message: Message<'_>, owner: Tenant) -> Option<Arc<RetainedMessage>> {
+    (!message.payload.get().is_empty()).then(|| RetainedMessage::new(message.into_owned(), owner))
+}
+
+/// The task that keeps the cache and the database consistent. Saves and refreshes never overlap.
+struct SyncTask {
+    retained: Arc<RetainedStore>,
+    engine: Engine,
+    /// The version of the table that the cache reflects.
+    cursor: FeedCursor,
+    /// Whether the table may have expired rows.
+    has_expired: bool,
+}
+
+impl SyncTask {
+    async fn run(mut self) {
+        let retained = self.retained.clone();
+        let mut poller = Poller::new(&self.engine, Hint::Retained);
+        let mut is_stale = false;
+        loop {
+            let (woken, now) = (retained.wake.listen(), Now::read());
+            self.expire(now);
+            let (waiters, is_due) = {
+                let mut state = retained.state.lock();
+                let is_awaited = !state.waiters.is_empty() && !state.writes_failing;
+                let is_due = state.save_at.is_some_and(|at| is_awaited || at <= now.instant);
+                (std::mem::take(&mut state.waiters), is_due)
+            };
+
+            if is_due {
+                self.save().await;
+            }
+            if !waiters.is_empty() || is_stale {
+                let refreshed = self.refresh().await;
+                retained.state.lock().reads_failing = refreshed.is_err();
+            }
+            drop(waiters);
+
+            let save_at = retained.state.lock().save_at;
+            is_stale = poller.wait(save_at, woken).await.is_some();
+        }
+    }
+
+    /// Drops expired messages from the cache, and schedules the deletion of their rows.
+    fn expire(&mut self, now: Now) {
+        let mut state = self.retained.state.lock();
+        if state.cache.expire(now.unix_ms) {
+            state.save_within(WRITE_BEHIND_DELAY, now.instant);
+            self.has_expired = true;
+        }
+    }
+
+    /// Commits the buffered updates. On failure, awaited updates are rejected and the rest remain
+    /// buffered.
+    async fn save(&mut self) {
+        let (retained, store) = (&self.retained, &self.engine.store);
+        let (updates, awaited) = {
+            let state = &mut *retained.state.lock();
+            state.save_at = None;
+            let updates = state.cache.unsaved().filter_map(|(channel, updates)| {
+                let latest = updates.iter().rfind(|update| !state.staged.contains(&update.number))?;
+                Some((channel.clone(), latest.clone()))
+            });
+            (updates.collect::<Arc<[_]>>(), std::mem::take(&mut state.awaited))
+        };
+
+        let packet_ids = awaited.iter().filter_map(|update| PacketIds::from_receipt(update.publisher.receipt()));
+        let packet_ids: Vec<_> = packet_ids.map(PacketIds::claim).collect();
+
+        let has_expired = self.has_expired && store.may_expire();
+        let pending_updates = updates.clone();
+        let work = move |sql: &mut dyn hubbub_store::Transaction| {
+            if has_expired {
+                retained::delete_expired(sql)?;
+            }
+            for (fence, changes) in &packet_ids {
+                sessions::apply(sql, *fence, changes)?;
+            }
+            let updates = pending_updates.iter().map(|(channel, update)| Update {
+                channel,
+                message: update.message.as_deref().map(RetainedMessage::to_row),
+                at: update.at,
+                not_before_ms: update.not_before_ms,
+            });
+            retained::save(sql, &updates.collect::<Vec<_>>())
+        };
+        let saved =
+            if awaited.is_empty() { store.transact_relaxed(work).await } else { store.transact(work).await };
+
+        let mut state = retained.state.lock();
+        state.writes_failing = saved.is_err();
+        match saved {
+            Ok(saved) => {
+                for ((channel, update), published_ms) in updates.iter().zip(saved.published_ms) {
+                    state.cache.commit(channel, update.number, published_ms);
+                }
+                for (channel, winner) in saved.superseded {
+                    state.cache.put_stored(&channel.into(), winner.map(RetainedMessage::from_row));
+                }
+                if saved.versions.start == self.cursor.version {
+                    self.cursor.version = saved.versions.end;
+                }
+                state.cache.saved_ms = saved.now_ms;
+                self.has_expired &= !has_expired;
+                self.engine.hints.announce(Hint::Retained);
+            }
+            Err(error) => {
+                for update in &awaited {
+                    state.reject(update, &error);
+                }
+                state.save_within(POLL_INTERVAL, Instant::now());
+            }
+        }
+    }
+
+    /// Applies the rows that have changed since the last call.
+    async fn refresh(&mut self) -> Result<(), ProtocolError> {
+        let since = self.cursor;
+        let changes = self.engine.store.query(Tenant::default().id, move |sql| {
+            let convert = |(channel, row): (String, _)| (Arc::<str>::from(channel), RetainedMessage::from_row(row));
+            Ok(retained::changes(sql, since)?.map(convert))
+        });
+        let changes = changes.await?;
+
+        let deleted: Vec<Arc<str>> = if changes.is_snapshot {
+            let stored: HashSet<_> = changes.rows.iter().map(|(channel, _)| channel).collect();
+            let cache = &self.retained.state.lock().cache;
+            let cached = cache.messages.keys().chain(cache.unsaved().map(|(channel, _)| channel));
+            cached.filter(|cached| !stored.contains(cached)).cloned().collect()
+        } else {
+            changes.deleted.into_iter().map(Arc::from).collect()
+        };
+        let deletions = deleted.into_iter().map(|channel| (channel, None));
+        let rows = changes.rows.into_iter().map(|(channel, message)| (channel, Some(message)));
+        for (count, (channel, message)) in (1..).zip(deletions.chain(rows)) {
+            self.retained.state.lock().cache.put_stored(&channel, message);
+            if count % ROWS_PER_TURN == 0 {
+                rt::acquire_time_slice().await;
+            }
+        }
+        self.cursor = changes.cursor;
+        Ok(())
+    }
+}

@@ -1,0 +1,77 @@
+//! Delays a publisher's `PUBACK` or `PUBREC` until every persistent session's copy of the message
+//! is safe.
+//!
+//! Each copy has an [`AckHold`], which is released when the copy is committed or its subscriber
+//! acknowledges it. A hold that is dropped or expires fails the publish, so no code path can
+//! acknowledge a copy that exists only in memory.
+
+use hubbub_hub::PendingCommand;
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The party waiting for the holds of one batch. It is dropped when the last hold is released or
+/// fails.
+pub enum AckWaiter {
+    /// The publisher's connection.
+    Publisher(PendingCommand),
+    /// The task that relays or redelivers the batch. It receives `()` on failure.
+    Task(async_channel::Sender<()>),
+}
+
+/// A guard that delays the acknowledgment of a batch.
+///
+/// Any clone can release it. Dropping the last clone of an unreleased hold fails the batch.
+#[derive(Clone)]
+pub struct AckHold(Arc<Shared>);
+
+struct Shared {
+    waiter: Mutex<Option<Arc<AckWaiter>>>,
+    deadline: Instant,
+}
+
+impl AckHold {
+    /// Creates a hold. `deadline` bounds the wait during a database outage.
+    pub fn new(waiter: &Arc<AckWaiter>, deadline: Instant) -> AckHold {
+        AckHold(Arc::new(Shared { waiter: Mutex::new(Some(waiter.clone())), deadline }))
+    }
+
+    /// Creates an independent hold on the same batch. Returns `None` if this one has been released
+    /// or has failed.
+    pub fn fork(&self) -> Option<AckHold> {
+        self.0.waiter.lock().as_ref().map(|waiter| AckHold::new(waiter, self.0.deadline))
+    }
+
+    /// Releases the hold, because the copy is committed, acknowledged, or not owed to its session.
+    pub fn release(&self) {
+        self.0.waiter.lock().take();
+    }
+
+    /// Returns `true` if the deadline has passed, in which case an unreleased hold fails the batch.
+    pub fn expire(&self, now: Instant) -> bool {
+        let is_due = self.0.deadline <= now;
+        if is_due {
+            self.0.fail();
+        }
+        is_due
+    }
+}
+
+impl Shared {
+    fn fail(&self) {
+        let Some(waiter) = self.waiter.lock().take() else { return };
+        match &*waiter {
+            AckWaiter::Publisher(pending) => {
+                pending.fail(&ProtocolError::new(Code::Storage, "a persistent session could not store the message"))
+            }
+            AckWaiter::Task(failures) => drop(failures.try_send(())),
+        }
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        self.fail();
+    }
+}

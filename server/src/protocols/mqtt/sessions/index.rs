@@ -1,0 +1,321 @@
+//! An in-memory index of all persistent sessions, with a trie of their subscriptions.
+//!
+//! The server that accepts a message uses it to find the sessions that must receive the message.
+
+use crate::protocols::mqtt::filter::{TopicFilter, ParsedFilter};
+use crate::protocols::mqtt::queue::SharedGroup;
+use crate::protocols::mqtt::quota::Usage;
+use super::record::SessionKey;
+use hubbub_hub::quota::Tenant;
+use hubbub_hub::{Client, Login, PatternTree};
+use hubbub_shared::names::Pattern;
+use hubbub_store::repository::mqtt::sessions::{self, Fence, Identity, SessionId};
+use parking_lot::RwLock;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::Arc;
+
+/// The estimated memory of a cached session, excluding its subscriptions.
+pub const SESSION_BYTES: usize = 512;
+
+/// Estimates the memory of a cached subscription in bytes. Each filter level may need a trie node.
+pub fn filter_bytes(text: &str) -> usize {
+    256 + 2 * text.len() + 128 * text.split('/').count()
+}
+
+/// The cached row of a persistent session. Subscriptions are updated in place; any other change
+/// replaces the whole value.
+pub struct StoredSession {
+    pub key: SessionKey,
+    /// The session ID and its current fencing token.
+    pub fence: Fence,
+    /// The row version.
+    pub version: AtomicI64,
+    /// The client name.
+    pub name: Box<str>,
+    /// The login of the most recent connection.
+    pub login: Arc<Login>,
+    /// The tenant that the session is charged to.
+    pub owner: Tenant,
+    /// The bytes charged for the will and the packet IDs.
+    pub extra_bytes: usize,
+    /// The origin of the server that the session is connected to.
+    pub holder: Option<Arc<str>>,
+    /// When the last connection closed, in milliseconds since the Unix epoch.
+    pub disconnected_ms: Option<i64>,
+    /// The session expiry interval in seconds.
+    pub expiry_s: u32,
+    /// The subscriptions by number. Modified only by the [`SessionIndex`].
+    pub subscriptions: RwLock<BTreeMap<u64, StoredSubscription>>,
+    /// A placeholder client whose subscriptions attract messages from peers that do not share the
+    /// database.
+    pub proxy: Option<Arc<Client>>,
+    /// Whether this server has ever seen the principal as valid. If not, the access cache may
+    /// simply be lagging.
+    pub was_valid: AtomicBool,
+    /// Whether the "queue full" warning has been logged.
+    pub has_warned: AtomicBool,
+}
+
+impl StoredSession {
+    /// Returns the bytes charged for this session.
+    pub fn bytes(&self) -> usize {
+        let filters: usize = self.subscriptions.read().values().map(StoredSubscription::bytes).sum();
+        SESSION_BYTES + self.extra_bytes + filters
+    }
+
+    pub fn filters(&self) -> Vec<TopicFilter> {
+        self.subscriptions.read().values().map(|subscription| subscription.filter.clone()).collect()
+    }
+
+    /// Returns a target for each route that can queue messages.
+    pub fn targets(self: &Arc<Self>) -> Vec<Target> {
+        self.subscriptions.read().values().flat_map(|subscription| subscription.targets(self)).collect()
+    }
+
+    /// Returns `true` if `row` differs from this session only in its subscriptions.
+    pub fn has_same_state(&self, row: &sessions::Session) -> bool {
+        let Identity { holder, expiry_s, extra_bytes, .. } = &row.identity;
+        (self.fence, self.disconnected_ms, self.holder.as_deref(), self.expiry_s, self.extra_bytes)
+            == (row.fence, row.left_ms, holder.as_deref(), *expiry_s, *extra_bytes)
+    }
+
+    /// Converts the session to a row, filling in only the fields that an index needs.
+    pub fn to_row(&self) -> sessions::Session {
+        let identity = Identity {
+            key: self.key.to_string(),
+            client_id: String::new(),
+            name: self.name.to_string(),
+            principal: self.login.principal.to_json(),
+            owner: self.owner.to_string(),
+            extra_bytes: self.extra_bytes,
+            holder: self.holder.as_deref().map(str::to_owned),
+            expiry_s: self.expiry_s,
+        };
+        sessions::Session {
+            fence: self.fence,
+            version: self.version.load(Ordering::Relaxed),
+            identity,
+            left_ms: self.disconnected_ms,
+            queued: 0,
+            subscriptions: self.filters().iter().map(Into::into).collect(),
+        }
+    }
+}
+
+/// A subscription of a persistent session.
+pub struct StoredSubscription {
+    pub filter: TopicFilter,
+    /// One route per pattern of the filter. Empty for QoS 0, which is never queued.
+    routes: Vec<Arc<StoredRoute>>,
+}
+
+impl StoredSubscription {
+    pub fn new(row: sessions::Subscription) -> StoredSubscription {
+        let filter = TopicFilter::from(row);
+        let mut routes = Vec::new();
+        if let Some(Ok(ParsedFilter { group, pattern, parent })) = (filter.qos() > 0).then(|| filter.parse()) {
+            let route =
+                |pattern| Arc::new(StoredRoute { filter: filter.clone(), pattern, group: group.clone() });
+            routes.extend([pattern].into_iter().chain(parent).map(route));
+        }
+        StoredSubscription { filter, routes }
+    }
+
+    /// Pairs each route with `session`.
+    pub fn targets<'a>(&'a self, session: &'a Arc<StoredSession>) -> impl Iterator<Item = Target> + 'a {
+        self.routes.iter().map(|route| Target { session: session.clone(), route: route.clone(), group: None })
+    }
+
+    fn bytes(&self) -> usize {
+        filter_bytes(&self.filter.text)
+    }
+}
+
+/// One pattern of a stored subscription.
+pub struct StoredRoute {
+    pub filter: TopicFilter,
+    pub pattern: Pattern,
+    /// The group name, if the subscription is shared.
+    pub group: Option<Arc<str>>,
+}
+
+/// A session and one of its routes.
+#[derive(Clone)]
+pub struct Target {
+    pub session: Arc<StoredSession>,
+    route: Arc<StoredRoute>,
+    /// The group on whose behalf this target was selected, if any.
+    pub group: Option<Box<SharedGroup>>,
+}
+
+impl Target {
+    pub fn route(&self) -> &StoredRoute {
+        &self.route
+    }
+
+    fn key(&self) -> (SessionId, u64) {
+        (self.session.fence.session, self.route.filter.number)
+    }
+}
+
+/// All persistent sessions, searchable by key and by channel.
+#[derive(Default)]
+pub struct SessionIndex {
+    sessions: HashMap<SessionKey, Arc<StoredSession>>,
+    tree: PatternTree<Subscribers>,
+    /// The bytes charged to each tenant.
+    pub usage: Usage,
+    /// The number of sessions per tenant.
+    pub counts: Usage,
+    /// The number of connected sessions per server origin.
+    holders: HashMap<Arc<str>, usize>,
+    /// The table version up to which all changes have been applied.
+    version: i64,
+    /// Newer sessions that peers pushed because this server did not refresh in time.
+    pushed: Option<Box<SessionIndex>>,
+}
+
+/// The targets that share one pattern.
+struct Subscribers {
+    pattern: Pattern,
+    targets: RwLock<BTreeMap<(SessionId, u64), Target>>,
+}
+
+impl AsRef<Pattern> for Subscribers {
+    fn as_ref(&self) -> &Pattern {
+        &self.pattern
+    }
+}
+
+impl SessionIndex {
+    pub fn get(&self, key: SessionKey) -> Option<&Arc<StoredSession>> {
+        self.sessions.get(&key)
+    }
+
+    pub fn all(&self) -> Vec<Arc<StoredSession>> {
+        self.sessions.values().cloned().collect()
+    }
+
+    /// Returns the origin of each server that has connected sessions, with their count.
+    pub fn holders(&self) -> Vec<(Arc<str>, usize)> {
+        self.holders.iter().map(|(origin, count)| (origin.clone(), *count)).collect()
+    }
+
+    /// Returns whether any subscription may queue messages.
+    pub fn has_targets(&self) -> bool {
+        !self.tree.is_empty() || self.pushed.is_some()
+    }
+
+    /// Returns the QoS 1 and 2 subscriptions that match `channel`.
+    pub fn matching(&self, channel: &str) -> Vec<Target> {
+        let mut found = Vec::new();
+        self.tree.for_each_match(channel, &mut |node| found.extend(node.targets.read().values().cloned()));
+        found.retain(|target| !target.route().filter.excludes(channel));
+        if let Some(pushed) = &self.pushed {
+            pushed.overlay(channel, &mut found);
+        }
+        found
+    }
+
+    /// Updates the `targets` that an older index found for `channel`. For each session in this
+    /// index, its non-shared subscriptions replace the older ones.
+    pub fn overlay(&self, channel: &str, targets: &mut Vec<Target>) {
+        targets.retain(|target| target.route().group.is_some() || self.get(target.session.key).is_none());
+        targets.extend(self.matching(channel).into_iter().filter(|target| target.route().group.is_none()));
+    }
+
+    /// Returns the table version up to which all changes have been applied.
+    pub fn version(&self) -> i64 {
+        self.version
+    }
+
+    /// Records that all changes up to `version` have been applied, and drops the pushed sessions
+    /// that are now obsolete.
+    pub fn advance(&mut self, version: i64, is_snapshot: bool) {
+        self.version = version;
+        // A snapshot drops them all, because the table may never reach their versions after a
+        // failover.
+        let pushed = self.pushed.take().filter(|_| !is_snapshot);
+        for session in pushed.iter().flat_map(|pushed| pushed.all()) {
+            self.push(session);
+        }
+    }
+
+    /// Adds a session pushed by a peer, unless a newer version is known. It is visible only to
+    /// [`SessionIndex::matching`].
+    pub fn push(&mut self, session: Arc<StoredSession>) {
+        let existing = self.pushed.as_ref().and_then(|pushed| pushed.get(session.key));
+        let version = |session: &Arc<StoredSession>| session.version.load(Ordering::Relaxed);
+        if version(&session) > existing.map_or(self.version, version) {
+            self.pushed.get_or_insert_default().put(session.key, Some(session));
+        }
+    }
+
+    /// Replaces or removes a session, and returns the old one.
+    pub fn put(&mut self, key: SessionKey, new: Option<Arc<StoredSession>>) -> Option<Arc<StoredSession>> {
+        let old = self.sessions.remove(&key);
+        if let Some(old) = &old {
+            self.usage.remove(old.owner, old.bytes());
+            self.counts.remove(old.owner, 1);
+            if let Some((holder, count)) = old.holder.as_ref().and_then(|holder| self.holders.remove_entry(holder)) {
+                self.holders.extend((count > 1).then(|| (holder, count - 1)));
+            }
+            for target in old.targets() {
+                self.remove_target(&target);
+            }
+        }
+
+        if let Some(new) = new {
+            self.usage.add(new.owner, new.bytes());
+            self.counts.add(new.owner, 1);
+            if let Some(holder) = &new.holder {
+                *self.holders.entry(holder.clone()).or_default() += 1;
+            }
+            for target in new.targets() {
+                self.add_target(target);
+            }
+            self.sessions.insert(key, new);
+        }
+        old
+    }
+
+    /// Removes the subscriptions in `numbers` from an indexed session, then adds those in `new`.
+    pub fn replace_subscriptions(
+        &mut self,
+        session: &Arc<StoredSession>,
+        numbers: &[u64],
+        new: Vec<StoredSubscription>,
+    ) {
+        let mut subscriptions = session.subscriptions.write();
+        for old in numbers.iter().filter_map(|number| subscriptions.remove(number)) {
+            self.usage.remove(session.owner, old.bytes());
+            for target in old.targets(session) {
+                self.remove_target(&target);
+            }
+        }
+        for new in new {
+            self.usage.add(session.owner, new.bytes());
+            for target in new.targets(session) {
+                self.add_target(target);
+            }
+            subscriptions.insert(new.filter.number, new);
+        }
+    }
+
+    fn add_target(&mut self, target: Target) {
+        let pattern = &target.route().pattern;
+        let create = || Subscribers { pattern: pattern.clone(), targets: RwLock::default() };
+        let node = self.tree.find(pattern).unwrap_or_else(|| self.tree.insert(create()));
+        node.targets.write().insert(target.key(), target);
+    }
+
+    fn remove_target(&mut self, target: &Target) {
+        let Some(node) = self.tree.find(&target.route().pattern) else { return };
+        let mut targets = node.targets.write();
+        targets.remove(&target.key());
+        if targets.is_empty() {
+            self.tree.remove(&node.pattern);
+        }
+    }
+}

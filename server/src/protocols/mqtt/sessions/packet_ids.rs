@@ -1,0 +1,83 @@
+//! Persists the packet IDs of the QoS 2 messages accepted from a persistent session, even if its
+//! connection closes first.
+//!
+//! The transaction that completes a batch claims its IDs, so the batch is stored exactly once.
+//! Unclaimed IDs are written after the last commit, so a failure can duplicate a message but never
+//! lose it.
+
+use super::buffer::{WriteBuffer, SessionWrite};
+use super::record::SessionKey;
+use crate::protocols::mqtt::session::Session;
+use hubbub_hub::{CommitReceipt, Completion, PendingCommand};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_store::repository::mqtt::sessions::{Change, Fence};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::time::Instant;
+
+/// The QoS 2 packet IDs of one batch.
+pub struct PacketIds {
+    key: SessionKey,
+    fence: Fence,
+    buffer: Arc<WriteBuffer>,
+    ids: Vec<u16>,
+    is_claimed: AtomicBool,
+    is_v5: bool,
+    publisher: PendingCommand,
+}
+
+impl PacketIds {
+    /// Returns the receipt with which to publish a batch so that its `ids` are persisted. Failures
+    /// propagate to `receipt`.
+    #[inline]
+    pub fn track(
+        ids: impl Iterator<Item = u16>,
+        session: &Session,
+        is_v5: bool,
+        receipt: &CommitReceipt,
+    ) -> CommitReceipt {
+        let mut ids = ids.peekable();
+        let Some(fence) = session.fence.filter(|_| ids.peek().is_some()) else { return receipt.clone() };
+        CommitReceipt::with_completion(PacketIds {
+            key: session.key,
+            fence,
+            buffer: session.buffer.clone(),
+            ids: ids.collect(),
+            is_claimed: AtomicBool::new(false),
+            is_v5,
+            publisher: PendingCommand::with_receipt(&session.client, Some(receipt)),
+        })
+    }
+
+    /// Returns the IDs attached to a receipt by [`PacketIds::track`], unless the batch has failed.
+    #[inline]
+    pub fn from_receipt(receipt: Option<&CommitReceipt>) -> Option<&PacketIds> {
+        receipt.filter(|receipt| receipt.failure().is_none())?.completion()
+    }
+
+    /// Returns the changes that persist the IDs. The caller must either commit them or fail the
+    /// receipt.
+    pub fn claim(&self) -> (Fence, Vec<Change>) {
+        self.is_claimed.store(true, Ordering::Relaxed);
+        (self.fence, self.ids.iter().copied().map(Change::Receive).collect())
+    }
+}
+
+impl Completion for PacketIds {
+    fn complete(self: Box<Self>, failure: Option<&ProtocolError>) {
+        let PacketIds { key, fence, buffer, ids, is_claimed, is_v5, publisher } = *self;
+        if let Some(error) = failure {
+            publisher.fail(error);
+        }
+
+        let change = match (failure, is_claimed.into_inner()) {
+            (None, false) => Change::Receive,
+            // A client that receives an error code reuses the IDs, which an in-doubt commit may
+            // have stored. Other clients retransmit instead.
+            (Some(_), true) if is_v5 && publisher.client().outbox.is_open() => Change::Release,
+            _ => return,
+        };
+        let changes = ids.into_iter().map(change).collect();
+        buffer.push(SessionWrite::Change(key, fence, changes, Some(publisher)), Instant::now());
+    }
+}

@@ -1,0 +1,432 @@
+//! Write-behind persistence of channel history and counters, run on the writer thread.
+//!
+//! Flushing is paced. If publishers outrun the database, channels wait longer, and their older
+//! messages are evicted without ever being written.
+
+use super::Callback;
+use async_channel::Sender;
+use hubbub_hub::{Channel, Hub, Now, RecordBuffer, SysEvent, UnsavedState};
+use hubbub_store::repository::{history, retention};
+use hubbub_store::{WriteIntent, Budget, Database, Durability, Error, Expiry, ErrorKind, Record, Transaction};
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Interval between flushes, which bounds what a crash can lose as long as the database keeps up.
+/// It also bounds the cost of low traffic, since even a tiny commit writes several pages.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
+/// Number of flushes allowed at [`BURST_INTERVAL`] after an idle period.
+const BURST_FLUSHES: u32 = 3;
+const BURST_INTERVAL: Duration = Duration::from_millis(200);
+/// The database may use its staging table if at most this many channels have changed.
+const MAX_STAGED_CHANNELS: usize = 256;
+/// Maximum time spent flushing before a pause.
+const TIME_SLICE: Duration = Duration::from_millis(20);
+/// Maximum time for which [`HistoryWriter::flush`] may delay other writes.
+const MAX_FORCED_FLUSH: Duration = Duration::from_millis(200);
+/// Pairs of a maximum publish rate (messages per second) and the pause as a multiple of the time
+/// spent flushing.
+///
+/// Flushing uses up to 50% of a core on a quiet server, 5% on a busy one, and 1% under extreme
+/// load, when most messages would soon be trimmed anyway.
+const PAUSE_FACTORS: [(f64, u32); 3] = [(1_000.0, 1), (50_000.0, 19), (f64::INFINITY, 99)];
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// Messages per transaction, on the order of 10 ms during which other writes wait.
+const MAX_MESSAGES: usize = 2_000;
+/// Delay before retrying after an error.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Maximum time until flushed data is synced to survive a power failure. A sync can take tens of
+/// milliseconds.
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks for expired messages.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum messages deleted per cleanup pass.
+const MAX_DELETED: usize = 2_000;
+/// The pause between sweeps (scans of all channel sizes), as a multiple of a sweep's duration.
+const SWEEP_PAUSE_FACTOR: u32 = 99;
+/// Maximum attempts for a transaction that conflicts with another server.
+const MAX_ATTEMPTS: usize = 3;
+
+/// When to call [`HistoryWriter::tick`] next.
+pub struct NextTick {
+    pub at: Instant,
+    /// An alternative time that applies if a channel changes before `at`.
+    pub on_change: Option<Instant>,
+}
+
+/// Flushes buffered channel history to the database and deletes expired messages.
+pub struct HistoryWriter {
+    pub database: Box<dyn Database>,
+    pub hub: Arc<Hub>,
+    callbacks: Sender<Vec<Callback>>,
+    /// The kind of the current database failure, or `None` if the database is healthy.
+    pub last_error: Option<ErrorKind>,
+    /// The earliest time for the next flush.
+    next_flush: Instant,
+    /// The theoretical arrival time of the generic cell rate algorithm (GCRA), which paces flushes
+    /// to one per [`FLUSH_INTERVAL`].
+    paced_until: Instant,
+    /// The time of the last flush and the publish counter at that time.
+    last_flush: (Instant, u64),
+    /// The earliest time for the next sweep.
+    next_sweep: Instant,
+    /// Bytes flushed since the last sweep. `None` if no channel can have grown or had its limit
+    /// lowered.
+    unswept_bytes: Option<usize>,
+    /// When to delete expired messages next.
+    pub(super) next_cleanup: Instant,
+    /// When to sync, or `None` if all flushed data is synced.
+    next_sync: Option<Instant>,
+}
+
+impl HistoryWriter {
+    pub fn new(database: Box<dyn Database>, hub: &Arc<Hub>, callbacks: Sender<Vec<Callback>>) -> HistoryWriter {
+        HistoryWriter {
+            database,
+            hub: hub.clone(),
+            callbacks,
+            last_error: None,
+            next_flush: Instant::now(),
+            paced_until: Instant::now(),
+            last_flush: (Instant::now(), 0),
+            next_sweep: Instant::now(),
+            unswept_bytes: Some(0),
+            next_cleanup: Instant::now(),
+            next_sync: None,
+        }
+    }
+
+    /// Performs any cleanup, flush and sync that is due, and returns when to run again.
+    pub fn tick(&mut self) -> NextTick {
+        // Clean up first, because on a full disk flushing fails until space is freed.
+        self.cleanup();
+        if self.next_flush <= Instant::now() && self.hub.channels.history.changed_count() > 0 {
+            self.flush_slice();
+        }
+        self.sync();
+        if self.unswept_bytes.is_some_and(|bytes| bytes > self.hub.limits.history_disk_bytes / 8) {
+            self.next_cleanup = self.next_cleanup.min(self.next_sweep);
+        }
+
+        let next_maintenance = self.next_sync.map_or(self.next_cleanup, |sync| sync.min(self.next_cleanup));
+        if self.hub.channels.history.request_notification() {
+            NextTick { at: next_maintenance.min(self.next_flush), on_change: None }
+        } else {
+            NextTick { at: next_maintenance, on_change: Some(self.next_flush) }
+        }
+    }
+
+    /// Flushes for up to [`TIME_SLICE`] and schedules the next flush.
+    fn flush_slice(&mut self) {
+        let started = Instant::now();
+        let is_done = self.flush_until(started + TIME_SLICE);
+
+        let (now, published) = (Instant::now(), self.hub.counters.messages_in.get());
+        let (previous_time, previous_published) = std::mem::replace(&mut self.last_flush, (now, published));
+        let rate = published.saturating_sub(previous_published) as f64 / (now - previous_time).as_secs_f64();
+        let factor = PAUSE_FACTORS.iter().find(|(max_rate, _)| rate <= *max_rate).map_or(1, |(_, factor)| *factor);
+        let pause = ((now - started) * factor).min(MAX_PAUSE);
+        self.next_flush = match is_done {
+            Err(_) => now + RETRY_DELAY,
+            Ok(false) => now + pause,
+            Ok(true) => {
+                self.paced_until = self.paced_until.max(now) + FLUSH_INTERVAL;
+                now + pause.max(BURST_INTERVAL).max((self.paced_until - now).saturating_sub(FLUSH_INTERVAL * (BURST_FLUSHES - 1)))
+            }
+        };
+    }
+
+    /// Flushes immediately, ignoring the pacing, for up to [`MAX_FORCED_FLUSH`].
+    pub fn flush(&mut self) {
+        // Errors are logged, and the next flush retries.
+        let _ = self.flush_until(Instant::now() + MAX_FORCED_FLUSH);
+    }
+
+    fn sync(&mut self) {
+        if self.next_sync.take_if(|at| *at <= Instant::now()).is_some() {
+            let synced = self.database.sync();
+            // Record only failures. On PostgreSQL, a sync succeeds even without a connection.
+            if synced.is_err() {
+                self.record_result(&synced);
+            }
+        }
+    }
+
+    /// Deletes a batch of obsolete messages if a cleanup is due. The work is proportional to the
+    /// write volume, so it may use up to half of the thread's time.
+    fn cleanup(&mut self) {
+        let started = Instant::now();
+        if self.next_cleanup > started {
+            return;
+        }
+
+        let sweep = self.unswept_bytes.take_if(|_| self.next_sweep <= started);
+        let limits = &self.hub.limits;
+        let sweep =
+            sweep.map(|_| Budget { bytes: limits.history_disk_bytes as u64, channels: limits.max_channels });
+        let has_more = self.database.clean(expiry(&self.hub), sweep, MAX_DELETED);
+        let now = Instant::now();
+        if sweep.is_some() {
+            self.next_sweep = now + ((now - started) * SWEEP_PAUSE_FACTOR).min(CLEANUP_INTERVAL);
+        }
+        self.next_cleanup = match has_more {
+            Ok(true) => now + (now - started),
+            Ok(false) => now + CLEANUP_INTERVAL,
+            Err(error) => {
+                log::debug!("cannot delete old messages: {error}");
+                self.unswept_bytes = Some(0);
+                self.next_cleanup = now + RETRY_DELAY;
+                return;
+            }
+        };
+        if self.last_error == Some(ErrorKind::Full) {
+            self.record_result(&Ok(()));
+        }
+    }
+
+    /// Flushes everything at shutdown. On error, the remaining changes are lost.
+    pub fn flush_all(&mut self) -> Result<(), Error> {
+        while self.hub.channels.history.changed_count() > 0 {
+            self.flush_until(Instant::now() + Duration::from_secs(60))?;
+        }
+        if let Err(error) = self.database.finish() {
+            log::warn!("{error}; do not delete hubbub.db-wal, which is part of the database");
+        }
+        Ok(())
+    }
+
+    /// Flushes the channels that have changed so far, stopping at `deadline`. Returns `true` if all
+    /// were flushed.
+    fn flush_until(&mut self, deadline: Instant) -> Result<bool, Error> {
+        let hub = self.hub.clone();
+        let history = &hub.channels.history;
+        let mut remaining = history.changed_count();
+        let may_stage = remaining <= MAX_STAGED_CHANNELS;
+        while remaining > 0 {
+            let (mut channels, mut messages) = (Vec::new(), 0);
+            while remaining > 0 && messages < MAX_MESSAGES {
+                remaining -= 1;
+                let Some(channel) = history.next_changed() else { break };
+                let unsaved = channel.unsaved();
+                messages += 1 + unsaved.records.as_deref().map_or(0, RecordBuffer::len);
+                channels.push((channel, unsaved));
+            }
+
+            let saved = self.write(&channels, may_stage);
+            for (channel, unsaved) in &channels {
+                match &saved {
+                    Ok(()) if unsaved.is_removed => history.eviction_saved(&channel.name, unsaved.last_seq),
+                    Ok(()) => history.mark_saved(channel, unsaved.records.as_deref().map_or(0, RecordBuffer::last_seq)),
+                    Err(_) => history.mark_changed(channel),
+                }
+            }
+            saved?;
+
+            if channels.is_empty() {
+                return Ok(true);
+            }
+            if Instant::now() > deadline {
+                return Ok(remaining == 0);
+            }
+        }
+        Ok(true)
+    }
+
+    fn write(&mut self, channels: &[(Arc<Channel>, UnsavedState)], may_stage: bool) -> Result<(), Error> {
+        let hub = self.hub.clone();
+        let name = |(channel, _): &(Arc<Channel>, UnsavedState)| channel.name.to_string();
+        let add = |channel| WriteIntent { channel, keys: Vec::new() };
+        let channel_writes: Vec<WriteIntent> = channels.iter().map(name).map(add).collect();
+        let is_evicted = |(channel, unsaved): &(Arc<Channel>, UnsavedState)| {
+            unsaved.is_removed && !channel.is_discarded.load(Ordering::Relaxed)
+        };
+
+        self.transact(Durability::Relaxed, &channel_writes, |transaction| {
+            let is_full = channels.iter().any(is_evicted)
+                && retention::exceeds_channels(transaction, hub.limits.max_channels)?;
+            let mut losses = Vec::new();
+            for (channel, unsaved) in channels {
+                let name = &*channel.name;
+                if transaction.channel_state(name)?.deleted_version > unsaved.epoch {
+                    // These messages predate the channel's deletion, which the cache has yet to
+                    // apply.
+                    continue;
+                }
+                if !unsaved.is_removed || channel.is_durable() {
+                    write_channel(transaction, channel, unsaved, may_stage, &hub)?;
+                    continue;
+                }
+
+                // A channel evicted from memory retains its stored history unless the database is
+                // at its channel limit. A channel that has since been reopened always retains it.
+                channel.is_discarded.fetch_or(is_full, Ordering::Relaxed);
+                let is_discarded =
+                    channel.is_discarded.load(Ordering::Relaxed) && !hub.channels.is_in_use(name);
+                let stored = if is_discarded { transaction.evict_channel(name)? } else { 0 };
+                if stored > 0 || unsaved.dropped_until.is_some() {
+                    losses.push((name, unsaved.dropped_until.unwrap_or(0), stored));
+                }
+            }
+            history::record_evicted_channels(transaction, &losses)
+        })?;
+
+        let saved = channels.iter().filter_map(|(_, unsaved)| unsaved.records.as_deref());
+        *self.unswept_bytes.get_or_insert(0) += saved.map(RecordBuffer::memory).sum::<usize>();
+        self.next_sync.get_or_insert_with(|| Instant::now() + SYNC_INTERVAL);
+        Ok(())
+    }
+
+    /// Runs `write` in a transaction, retrying on conflicts with other servers.
+    pub fn transact(
+        &mut self,
+        durability: Durability,
+        channel_writes: &[WriteIntent],
+        mut write: impl FnMut(&mut dyn Transaction) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let (mut attempts, started) = (0, Instant::now());
+        let written = loop {
+            let written = self.database.begin(durability, channel_writes).and_then(|mut transaction| {
+                write(&mut *transaction)?;
+                transaction.commit()
+            });
+            attempts += 1;
+            if attempts == MAX_ATTEMPTS || !matches!(&written, Err(error) if error.kind == ErrorKind::InUse) {
+                break written;
+            }
+        };
+
+        self.hub.counters.commit_latency.observe(started.elapsed());
+        self.hub.counters.failed_commits.add(u64::from(written.is_err()));
+        if durability == Durability::Sync || !channel_writes.is_empty() {
+            self.unswept_bytes.get_or_insert(0);
+        }
+        self.record_result(&written);
+        written
+    }
+
+    /// Records the result of a database operation, and logs and announces transitions between
+    /// failure and recovery.
+    pub fn record_result(&mut self, result: &Result<(), Error>) {
+        if result.is_ok() && self.last_error == Some(ErrorKind::Full) && self.database.is_nearly_full() {
+            // A small write succeeding does not mean that space has been freed.
+            return;
+        }
+        let problem = result.as_ref().err().map(|error| error.message.clone());
+        let previous_error = std::mem::replace(&mut self.last_error, result.as_ref().err().map(|error| error.kind));
+        if problem.is_some() == previous_error.is_some() {
+            return;
+        }
+
+        match &problem {
+            Some(problem) => log::error!(
+                "{problem}; until the database recovers, durable channels reject messages and other messages are held only in memory"
+            ),
+            None => log::info!("the database has recovered"),
+        }
+
+        let announce: Callback = Box::new(move |hub, turn| {
+            let problem = problem.as_deref();
+            hub.announce(&SysEvent::ServerDisk { name: &hub.name, origin: &hub.origin, problem }, turn);
+        });
+        let _ = self.callbacks.send_blocking(vec![announce]);
+    }
+}
+
+/// Returns the current expiry cutoff.
+pub(super) fn expiry(hub: &Hub) -> Expiry {
+    let now = Now::read();
+    if !hub.may_expire(now) {
+        return Expiry::NEVER;
+    }
+    Expiry { now_ms: now.unix_ms, max_age_ms: hub.limits.history_age_s as i64 * 1000 }
+}
+
+/// Writes a channel's new messages and counters.
+fn write_channel(
+    transaction: &mut dyn Transaction,
+    channel: &Channel,
+    unsaved: &UnsavedState,
+    may_stage: bool,
+    hub: &Hub,
+) -> Result<(), Error> {
+    let (name, cache_limits) = (&*channel.name, hub.channels.history.limits);
+    let new = unsaved.records.iter().flat_map(|new| new.iter()).collect::<Vec<_>>();
+    let records: Vec<_> = new.iter().map(|(seq, record)| to_stored_record(*seq, &hub.origin, record)).collect();
+    let limits = (cache_limits.messages as u64, cache_limits.bytes as u64);
+    let is_complete = records.last().is_some_and(|last| last.seq == unsaved.last_seq);
+    if may_stage
+        && is_complete
+        && unsaved.dropped_until.is_none()
+        && !channel.is_durable()
+        && transaction.stage(name, &records, unsaved.message_count, limits)?
+    {
+        return Ok(());
+    }
+
+    transaction.update_counters(name, unsaved.last_seq, unsaved.message_count, channel.created_ms)?;
+    records.iter().try_for_each(|record| transaction.save(name, record))?;
+    if let Some(hlc) = unsaved.dropped_until {
+        history::record_eviction(transaction, name, hlc)?;
+    }
+    if channel.is_durable() {
+        return Ok(());
+    }
+    retention::trim(transaction, name, limits)
+}
+
+/// Converts an in-memory record to its stored form.
+pub fn to_stored_record<'a>(seq: u64, origin: &'a str, record: &'a hubbub_hub::Record<'_>) -> Record<'a> {
+    let hubbub_hub::Record { hlc, at_ms, from, item } = record;
+    Record {
+        hlc: *hlc,
+        seq,
+        origin,
+        server: None,
+        at_ms: *at_ms,
+        from,
+        payload: item.payload,
+        headers: item.headers,
+        reply: item.reply.as_deref(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use hubbub_hub::Metadata;
+    use hubbub_shared::protocol::limits::Limits;
+    use hubbub_store::Sqlite;
+
+    #[test]
+    fn evicted_channels_retain_rows_up_to_channel_limit() {
+        let hub = Arc::new(Hub::new(
+            "alpha",
+            "alpha-1",
+            Limits { max_channels: 4, ..Limits::default() },
+            Vec::new(),
+        ));
+        hub.channels.history.resume(7, 0);
+        let mut writer =
+            HistoryWriter::new(Box::new(Sqlite::in_memory(1 << 24).unwrap()), &hub, async_channel::unbounded().0);
+        for n in 0..9 {
+            let channel = hub.channels.open(&format!("c{n}"), Now::read()).unwrap();
+            hub.channels.history.mark_changed(&channel);
+            writer.flush_all().unwrap();
+            channel.try_evict(true, &Default::default());
+            hub.channels.history.mark_changed(&channel);
+            // This removes a retired channel.
+            hub.channels.set_metadata(&channel.name, Metadata::default(), 0, Now::read());
+            writer.flush_all().unwrap();
+        }
+
+        let mut names = Vec::new();
+        writer
+            .database
+            .reader()
+            .unwrap()
+            .channels(&mut |channel| names.push(channel.name.to_owned()))
+            .unwrap();
+        assert_eq!(names, ["c0", "c1", "c2", "c3"]);
+    }
+}

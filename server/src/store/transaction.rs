@@ -1,0 +1,155 @@
+//! Transactions and queries as futures.
+
+use super::{WriteOp, Store};
+use futures::channel::oneshot;
+use hubbub_hub::{TurnContext, Hub};
+use hubbub_shared::protocol::error::{Code, ProtocolError};
+use hubbub_store::{WriteIntent, Durability, Error, Reader, Transaction};
+use std::future::Future;
+
+impl Store {
+    /// Runs `work` in a transaction on the writer thread and returns its result once the commit is
+    /// durable.
+    ///
+    /// The work is queued immediately, in call order, and runs even if the future is dropped. It
+    /// shares a group commit with other work and runs again if that is rolled back. It must
+    /// therefore have no side effects outside the transaction, and must reject a request before
+    /// writing anything.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `storage` if the commit failed or its outcome is unknown.
+    pub fn transact<T, W>(&self, work: W) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    {
+        self.submit(Durability::Sync, Vec::new(), work, |_| false)
+    }
+
+    /// Like [`Store::transact`], with channels locked from the start of the transaction.
+    pub fn transact_channels<T, W>(
+        &self,
+        channels: Vec<String>,
+        work: W,
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    {
+        self.submit(Durability::Sync, channels, work, |_| false)
+    }
+
+    /// Like [`Store::transact`], for an access control change. `writes_acl` derives
+    /// [`WriteOp::writes_acl`] from the result.
+    pub fn transact_acl<T, W>(
+        &self,
+        work: W,
+        writes_acl: fn(&T) -> bool,
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    {
+        self.submit(Durability::Sync, Vec::new(), work, writes_acl)
+    }
+
+    /// Like [`Store::transact`], without an fsync. The commit survives a crash of the server, but not a power failure.
+    pub fn transact_relaxed<T, W>(&self, work: W) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    {
+        self.submit(Durability::Relaxed, Vec::new(), work, |_| false)
+    }
+
+    /// Runs `work` on the reader thread, which serves tenants round-robin. All completed
+    /// transactions are visible to it.
+    ///
+    /// The work is queued immediately, and skipped if the future is dropped before it starts.
+    ///
+    /// # Errors
+    ///
+    /// Fails with `storage` if the database cannot be read.
+    pub fn query<T, W>(
+        &self,
+        tenant: u64,
+        work: W,
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnOnce(&mut dyn Reader) -> Result<T, Error> + Send + 'static,
+    {
+        let (sender, receiver) = oneshot::channel();
+        self.read_for(tenant, move |reader| {
+            if !sender.is_canceled() {
+                let result = work(reader).map_err(|error| {
+                    log::debug!("cannot read from the database: {error}");
+                    crate::services::database_read_error()
+                });
+                let _ = sender.send(result);
+            }
+            Box::new(|_, _| {})
+        });
+        await_result(receiver)
+    }
+
+    fn submit<T, W>(
+        &self,
+        durability: Durability,
+        channels: Vec<String>,
+        work: W,
+        writes_acl: fn(&T) -> bool,
+    ) -> impl Future<Output = Result<T, ProtocolError>> + Send + 'static
+    where
+        T: Send + 'static,
+        W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send + 'static,
+    {
+        let (sender, receiver) = oneshot::channel();
+        self.write(Box::new(TransactionOp { work, durability, channels, writes_acl, output: None, sender }));
+        await_result(receiver)
+    }
+}
+
+async fn await_result<T>(receiver: oneshot::Receiver<Result<T, ProtocolError>>) -> Result<T, ProtocolError> {
+    receiver
+        .await
+        .unwrap_or_else(|_| Err(ProtocolError::new(Code::Storage, "this server is stopping; try another one")))
+}
+
+struct TransactionOp<T, W> {
+    work: W,
+    durability: Durability,
+    channels: Vec<String>,
+    writes_acl: fn(&T) -> bool,
+    output: Option<T>,
+    sender: oneshot::Sender<Result<T, ProtocolError>>,
+}
+
+impl<T: Send, W: FnMut(&mut dyn Transaction) -> Result<T, Error> + Send> WriteOp for TransactionOp<T, W> {
+    fn bytes(&self) -> usize {
+        0
+    }
+
+    fn channel_writes(&self) -> Vec<WriteIntent> {
+        self.channels.iter().map(|channel| WriteIntent { channel: channel.clone(), keys: Vec::new() }).collect()
+    }
+
+    fn durability(&self) -> Durability {
+        self.durability
+    }
+
+    fn writes_acl(&self) -> bool {
+        self.output.as_ref().is_some_and(self.writes_acl)
+    }
+
+    fn write(&mut self, transaction: &mut dyn Transaction, _: &Hub) -> Result<(), Error> {
+        self.output = Some((self.work)(transaction)?);
+        Ok(())
+    }
+
+    fn finish(self: Box<Self>, result: Result<(), ProtocolError>, _: &Hub, _: &mut TurnContext) {
+        let TransactionOp { output, sender, .. } = *self;
+        let _ = sender.send(result.map(|()| output.expect("a committed operation has an output")));
+    }
+}

@@ -1,0 +1,104 @@
+//! The redelivery queue for shared-subscription messages that were unacknowledged when their MQTT
+//! session ended.
+//!
+//! Its jobs count toward the same quota as those in [`super::session_queue`] until they are
+//! completed with [`ack`]. Each job has the metadata of the original session job, plus a
+//! `principal` field from the session.
+
+use crate::repository::lock_hub;
+use crate::repository::queue::{self, Lease, NewJob, Usage};
+use super::session_queue::{charge, Occupancy};
+use super::sessions::SessionId;
+use crate::{Error, Sql};
+use std::collections::HashMap;
+
+/// The name of the queue.
+pub const QUEUE: &str = "mqtt/redeliveries";
+/// The metadata prefix that marks a session's job for redelivery when the session ends.
+pub const REDELIVERABLE: &str = r#"{"group":"#;
+
+/// Adds jobs that a session held only in memory, and returns how many were added. `admit` receives
+/// each job's size and returns `false` to drop it.
+pub fn add(
+    sql: &mut dyn Sql,
+    owner: &str,
+    principal: &str,
+    jobs: &[NewJob<'_>],
+    admit: impl Fn(&Occupancy<'_>, usize) -> bool,
+) -> Result<usize, Error> {
+    lock_hub(sql)?;
+    let select = "SELECT CAST(coalesce(sum(CASE WHEN owner = $1 THEN bytes END), 0) AS BIGINT),
+        CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage";
+    let row = sql.query_one(select, &[&owner])?;
+    let (owner_bytes, total_bytes) = (row.get(0)?, row.get(1)?);
+    let mut occupancy = Occupancy { owner, is_attached: false, queue: Usage::default(), owner_bytes, total_bytes };
+
+    let prefix = prefix(principal);
+    let metadata: Vec<_> = jobs.iter().map(|job| job.metadata.replacen('{', &prefix, 1)).collect();
+    let mut admitted = Vec::new();
+    for (job, metadata) in jobs.iter().zip(&metadata) {
+        let job = NewJob { key: None, owner: Some(owner), metadata, ..*job };
+        if admit(&occupancy, job.bytes()) {
+            occupancy.grow(job.bytes());
+            admitted.push(job);
+        }
+    }
+
+    let id = queue::open(sql, QUEUE)?;
+    queue::enqueue(sql, id, &admitted)?;
+    charge(sql, owner, occupancy.queue.bytes as i64)?;
+    Ok(admitted.len())
+}
+
+/// Deletes completed jobs whose leases are still valid, and releases their quota.
+pub fn ack(sql: &mut dyn Sql, leases: &[Lease]) -> Result<(), Error> {
+    lock_hub(sql)?;
+    let mut by_fence = HashMap::<i64, Vec<i64>>::new();
+    for lease in leases {
+        by_fence.entry(lease.fence).or_default().push(lease.job);
+    }
+
+    let mut freed = HashMap::<String, i64>::new();
+    for (fence, jobs) in &by_fence {
+        let delete = "DELETE FROM job WHERE id = ANY($1) AND fence = $2 RETURNING owner, bytes";
+        for row in sql.query(delete, &[jobs, fence])? {
+            if let Some(owner) = row.get::<Option<String>>(0)? {
+                *freed.entry(owner).or_default() += row.get::<i64>(1)?;
+            }
+        }
+    }
+    freed.iter().try_for_each(|(owner, bytes)| charge(sql, owner, -bytes))
+}
+
+/// Moves a session's [`REDELIVERABLE`] jobs to this queue and returns their size in bytes, which
+/// the caller must leave charged to `owner`.
+pub(crate) fn move_from_session(
+    sql: &mut dyn Sql,
+    session: SessionId,
+    owner: &str,
+    principal: &str,
+) -> Result<i64, Error> {
+    let update = "UPDATE job SET queue = $2, key = NULL, due_ms = now_ms(), owner = $3,
+            metadata = CAST($4 AS TEXT) || substr(metadata, 2)
+        WHERE queue = $1 AND metadata LIKE $5 RETURNING bytes";
+    let id = queue::open(sql, QUEUE)?;
+    let moved =
+        sql.query(update, &[&session, &id, &owner, &prefix(principal), &format!("{REDELIVERABLE}%")])?;
+    moved.iter().map(|row| row.get::<i64>(0)).sum()
+}
+
+/// Releases the quota of the jobs that are about to be deleted with a channel.
+pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+    let select =
+        "SELECT job.owner, CAST(sum(job.bytes) AS BIGINT) FROM job JOIN queue ON queue.id = job.queue
+        WHERE job.channel = $1 AND queue.name = $2 AND job.owner IS NOT NULL GROUP BY job.owner";
+    for row in sql.query(select, &[&channel, &QUEUE])? {
+        charge(sql, row.get(0)?, -row.get::<i64>(1)?)?;
+    }
+    Ok(())
+}
+
+/// Returns the replacement for the opening brace of a job's metadata. `principal` is JSON.
+fn prefix(principal: &str) -> String {
+    format!(r#"{{"principal":{principal},"#)
+}

@@ -1,0 +1,195 @@
+//! MQTT retained messages, at most one per channel.
+//!
+//! Servers buffer their updates, so updates can arrive out of order. Conflicts are resolved by
+//! last-writer-wins, using the publish time on the database clock.
+
+use crate::repository::feed::{self, Changes, FeedCursor};
+use crate::repository::lock_hub;
+use crate::{Error, Param, Reader, Row, Sql, ToParam};
+use hubbub_shared::message::{Headers, Message};
+use std::collections::HashMap;
+use std::ops::Range;
+use std::time::Instant;
+
+const FEED: &str = "retained";
+
+/// A retained message.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Retained {
+    /// The tenant that the message is charged to.
+    pub owner: String,
+    /// The expiry time, in milliseconds since the Unix epoch.
+    pub expires_ms: Option<i64>,
+    pub message: Message<'static>,
+}
+
+/// A change to one channel's retained message.
+#[derive(Debug)]
+pub struct Update<'a> {
+    pub channel: &'a str,
+    /// The new retained message, or `None` to delete it.
+    pub message: Option<Retained>,
+    /// The publish time.
+    pub at: Instant,
+    /// A lower bound on the recorded publish time, in milliseconds since the Unix epoch. Converting
+    /// `at` to the database clock is imprecise, so this orders the update after the caller's
+    /// earlier ones for the channel.
+    pub not_before_ms: i64,
+}
+
+/// The result of [`save`].
+#[derive(Debug)]
+pub struct SaveOutcome {
+    /// The table's versions before and after the save.
+    pub versions: Range<i64>,
+    /// The database clock, in milliseconds since the Unix epoch.
+    pub now_ms: i64,
+    /// The publish time of each update on the database clock, in input order.
+    pub published_ms: Vec<i64>,
+    /// The channels that already had a later update, with their current message.
+    pub superseded: Vec<(String, Option<Retained>)>,
+}
+
+/// A retained message without its content.
+#[derive(Debug)]
+pub struct Summary {
+    pub channel: String,
+    /// The payload length.
+    pub bytes: u64,
+    /// The publish time, in milliseconds since the Unix epoch.
+    pub updated_ms: i64,
+    /// The expiry time, in milliseconds since the Unix epoch.
+    pub expires_ms: Option<i64>,
+}
+
+/// Applies updates to distinct channels, skipping any that are superseded by a later stored update.
+pub fn save(sql: &mut dyn Sql, updates: &[Update<'_>]) -> Result<SaveOutcome, Error> {
+    lock_hub(sql)?;
+    let now = Instant::now();
+    let version = feed::advance(sql, FEED)?;
+    // Ages come from the monotonic clock, so the servers' wall clocks do not matter.
+    let published_ms = |update: &Update<'_>| {
+        let age_ms = now.saturating_duration_since(update.at).as_millis() as i64;
+        (version.now_ms - age_ms).max(update.not_before_ms).min(version.now_ms)
+    };
+
+    let channels: Vec<String> = updates.iter().map(|update| update.channel.to_owned()).collect();
+    let last_updated = last_updates(sql, &channels)?;
+    // A time in the future means that the database clock was set back.
+    let (superseded, current): (Vec<_>, Vec<_>) = updates.iter().partition(|update| {
+        last_updated
+            .get(update.channel)
+            .is_some_and(|at_ms| (published_ms(update) + 1..=version.now_ms).contains(at_ms))
+    });
+    let current =
+        current.iter().map(|update| (update.channel, update.message.as_ref(), published_ms(update)));
+    write(sql, version, &current.collect::<Vec<_>>())?;
+
+    let select = "SELECT owner, expires_ms, headers, reply, payload FROM mqtt_retained WHERE channel = $1";
+    let winner = |update: &Update<'_>| {
+        let row = sql.query_opt(select, &[&update.channel])?;
+        Ok((update.channel.to_owned(), row.as_ref().map(decode).transpose()?))
+    };
+    Ok(SaveOutcome {
+        versions: version.number - 1..version.number,
+        now_ms: version.now_ms,
+        published_ms: updates.iter().map(published_ms).collect(),
+        superseded: superseded.into_iter().map(winner).collect::<Result<_, Error>>()?,
+    })
+}
+
+/// Applies the state that a channel had at `at_ms`, unless a later one is stored.
+pub fn import(sql: &mut dyn Sql, channel: &str, message: Option<&Retained>, at_ms: i64) -> Result<(), Error> {
+    let version = feed::advance(sql, FEED)?;
+    if last_updates(sql, &[channel.to_owned()])?.get(channel).is_some_and(|stored_ms| *stored_ms > at_ms) {
+        return Ok(());
+    }
+    write(sql, version, &[(channel, message, at_ms)])
+}
+
+/// Deletes a channel's retained message, superseding any buffered updates. Returns whether it
+/// existed.
+pub fn delete(sql: &mut dyn Sql, channel: &str) -> Result<bool, Error> {
+    let version = feed::advance(sql, FEED)?;
+    version.log_deletions(sql, &[(channel, version.now_ms)])?;
+    Ok(sql.execute("DELETE FROM mqtt_retained WHERE channel = $1", &[&channel])? > 0)
+}
+
+/// Deletes expired messages. The deletions are not logged, because each cache expires its own
+/// copies.
+pub fn delete_expired(sql: &mut dyn Sql) -> Result<(), Error> {
+    lock_hub(sql)?;
+    sql.execute("DELETE FROM mqtt_retained WHERE expires_ms <= now_ms()", &[]).map(drop)
+}
+
+/// Returns the changes after a cursor, with the channel of each message.
+pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<(String, Retained)>, Error> {
+    feed::changes(sql, FEED, since, |sql, after| {
+        let select =
+            "SELECT owner, expires_ms, headers, reply, payload, channel FROM mqtt_retained WHERE version > $1";
+        sql.query(select, &[&after])?.into_iter().map(|row| Ok((row.get(5)?, decode(&row)?))).collect()
+    })
+}
+
+/// Lists up to `limit` unexpired messages in channel order, starting after the channel `after`.
+pub fn list(sql: &mut dyn Sql, after: &str, limit: usize) -> Result<Vec<Summary>, Error> {
+    let select = "SELECT channel, CAST(length(payload) AS BIGINT), updated_ms, expires_ms FROM mqtt_retained
+        WHERE channel > $1 AND (expires_ms IS NULL OR expires_ms > now_ms()) ORDER BY channel LIMIT $2";
+    let summary = |row: &Row| {
+        Ok(Summary {
+            channel: row.get(0)?,
+            bytes: row.get(1)?,
+            updated_ms: row.get(2)?,
+            expires_ms: row.get(3)?,
+        })
+    };
+    sql.query(select, &[&after, &limit])?.iter().map(summary).collect()
+}
+
+/// Returns the time of each channel's last update or logged deletion.
+fn last_updates(sql: &mut dyn Sql, channels: &[String]) -> Result<HashMap<String, i64>, Error> {
+    let select = "SELECT key, deleted_ms FROM mqtt_deletion WHERE feed = $2 AND key = ANY($1)
+        UNION ALL SELECT channel, updated_ms FROM mqtt_retained WHERE channel = ANY($1) ORDER BY 2";
+    sql.query(select, &[&channels, &FEED])?.iter().map(|row| Ok((row.get(0)?, row.get(1)?))).collect()
+}
+
+fn write(
+    sql: &mut dyn Sql,
+    version: feed::Version,
+    updates: &[(&str, Option<&Retained>, i64)],
+) -> Result<(), Error> {
+    let (mut rows, mut deleted) = (Vec::new(), Vec::new());
+    let payloads: Vec<_> = updates.iter().map(|(_, row, _)| row.map(|row| row.message.to_bytes())).collect();
+    for (&(channel, row, at_ms), payload) in updates.iter().zip(&payloads) {
+        match row.zip(payload.as_deref()) {
+            Some((Retained { owner, expires_ms, message }, payload)) => rows.push(vec![
+                Param::Text(channel),
+                Param::Int(version.number),
+                Param::Int(at_ms),
+                owner.to_param(),
+                expires_ms.to_param(),
+                message.headers.as_json().map_or(Param::Null, Param::Text),
+                message.reply.as_deref().map_or(Param::Null, Param::Text),
+                Param::Bytes(payload),
+            ]),
+            None => deleted.push((channel, at_ms)),
+        }
+    }
+
+    let upsert =
+        "INSERT INTO mqtt_retained (channel, version, updated_ms, owner, expires_ms, headers, reply, payload)
+        VALUES ($1, $2, $3, $4, $5, $6, $7, $8) ON CONFLICT (channel) DO UPDATE
+        SET version = excluded.version, updated_ms = excluded.updated_ms, owner = excluded.owner,
+            expires_ms = excluded.expires_ms, headers = excluded.headers, reply = excluded.reply,
+            payload = excluded.payload";
+    sql.execute_many(upsert, &rows)?;
+    let keys: Vec<_> = deleted.iter().map(|(channel, _)| vec![Param::Text(channel)]).collect();
+    sql.execute_many("DELETE FROM mqtt_retained WHERE channel = $1", &keys)?;
+    version.log_deletions(sql, &deleted)
+}
+
+fn decode(row: &Row) -> Result<Retained, Error> {
+    let (headers, reply): (Option<&str>, Option<&str>) = (row.get(2)?, row.get(3)?);
+    let message = Message::from_bytes(row.get(4)?, Headers::trusted(headers), reply.map(Into::into));
+    Ok(Retained { owner: row.get(0)?, expires_ms: row.get(1)?, message: message.into_owned() })
+}

@@ -1,0 +1,205 @@
+//! The undelivered messages of MQTT sessions, stored as keyed jobs in one durable queue per
+//! session.
+//!
+//! The fencing token gives a session a single consumer, so its jobs need no leases. The consumer
+//! reads with a cursor instead: a job's due time serves as its position, which is assigned in
+//! commit order.
+//!
+//! A database crash or failover can roll back commits that a cursor has already passed. Positions
+//! are therefore derived from the database clock, so that the positions of lost jobs are never
+//! reused.
+
+use crate::repository::queue::{self, Job, NewJob, QueueId, Usage};
+use crate::repository::lock_hub;
+use super::redeliveries;
+use crate::{Error, Param, Row, Sql};
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+/// Positions per millisecond of the database clock. No queue receives jobs this fast, so positions
+/// never run ahead of the clock.
+const POSITIONS_PER_MS: i64 = 1_000;
+
+/// The changes to one session's queue, applied in field order.
+#[derive(Debug, Default)]
+pub struct Writes<'a> {
+    /// New jobs, with keys.
+    pub add: Vec<NewJob<'a>>,
+    /// The keys of jobs, and their new metadata.
+    pub update: Vec<(&'a str, &'a str)>,
+    /// The keys of delivered jobs.
+    pub remove: Vec<String>,
+}
+
+/// The storage in use before a job is added.
+#[derive(Debug)]
+pub struct Occupancy<'a> {
+    /// The tenant that the session is charged to.
+    pub owner: &'a str,
+    /// Whether the session has a connection.
+    pub is_attached: bool,
+    /// The size of the session's queue.
+    pub queue: Usage,
+    /// The bytes in all of the owner's queues.
+    pub owner_bytes: usize,
+    /// The bytes in the queues of all sessions.
+    pub total_bytes: usize,
+}
+
+impl Occupancy<'_> {
+    /// Accounts for an additional job of the given size.
+    pub(crate) fn grow(&mut self, bytes: usize) {
+        self.queue = Usage { jobs: self.queue.jobs + 1, bytes: self.queue.bytes + bytes };
+        self.owner_bytes += bytes;
+        self.total_bytes += bytes;
+    }
+}
+
+/// Applies the writes of several sessions. `admit` is called for each new job and returns `false`
+/// to drop it.
+///
+/// Returns the sessions that no longer exist, whose writes are ignored.
+pub fn write(
+    sql: &mut dyn Sql,
+    writes: &BTreeMap<QueueId, Writes<'_>>,
+    mut admit: impl FnMut(QueueId, &Occupancy<'_>, &NewJob<'_>) -> bool,
+) -> Result<HashSet<QueueId>, Error> {
+    let mut missing: HashSet<QueueId> = writes.keys().copied().collect();
+    if writes.is_empty() {
+        return Ok(missing);
+    }
+    lock_hub(sql)?;
+    let select = "SELECT id, mqtt_session.owner, holder IS NOT NULL, queued, queued_bytes, last_position,
+            coalesce(bytes, 0), (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM mqtt_usage), now_ms()
+        FROM mqtt_session LEFT JOIN mqtt_usage ON mqtt_usage.owner = mqtt_session.owner WHERE id = ANY($1)";
+    let sessions = sql.query(select, &[&writes.keys().copied().collect::<Vec<_>>()])?;
+
+    let mut growth = HashMap::<&str, i64>::new();
+    let mut total_growth = 0;
+    let mut counters = Vec::new();
+    for row in &sessions {
+        let (id, owner, mut position): (i64, &str, i64) = (row.get(0)?, row.get(1)?, row.get(5)?);
+        missing.remove(&id);
+        let Writes { add, update, remove } = &writes[&id];
+        let owner_growth = growth.entry(owner).or_default();
+        let before = Usage { jobs: row.get(3)?, bytes: row.get(4)? };
+        let mut occupancy = Occupancy {
+            owner,
+            is_attached: row.get(2)?,
+            queue: before,
+            owner_bytes: (row.get::<i64>(6)? + *owner_growth).max(0) as usize,
+            total_bytes: (row.get::<i64>(7)? + total_growth).max(0) as usize,
+        };
+
+        let mut jobs = Vec::new();
+        let floor = row.get::<i64>(8)? * POSITIONS_PER_MS;
+        for job in add {
+            if admit(id, &occupancy, job) {
+                position = floor.max(position + 1);
+                occupancy.grow(job.bytes());
+                jobs.push(NewJob { due_ms: Some(position), ..*job });
+            }
+        }
+        if jobs.is_empty() && update.is_empty() && remove.is_empty() {
+            continue;
+        }
+        queue::enqueue(sql, id, &jobs)?;
+
+        let rows = update.iter().map(|(key, text)| vec![Param::Int(id), Param::Text(key), Param::Text(text)]);
+        sql.execute_many(
+            "UPDATE job SET metadata = $3 WHERE queue = $1 AND key = $2",
+            &rows.collect::<Vec<_>>(),
+        )?;
+        let (mut queued, mut bytes) = (occupancy.queue.jobs as i64, occupancy.queue.bytes as i64);
+        if !remove.is_empty() {
+            let delete = "DELETE FROM job WHERE queue = $1 AND key = ANY($2) RETURNING bytes";
+            for removed in sql.query(delete, &[&id, remove])? {
+                queued -= 1;
+                bytes -= removed.get::<i64>(0)?;
+            }
+        }
+
+        let bytes = bytes.max(0);
+        *owner_growth += bytes - before.bytes as i64;
+        total_growth += bytes - before.bytes as i64;
+        counters.push([id, queued.max(0), bytes, position].map(Param::Int).to_vec());
+    }
+
+    let update = "UPDATE mqtt_session SET queued = $2, queued_bytes = $3, last_position = $4 WHERE id = $1";
+    sql.execute_many(update, &counters)?;
+    growth.into_iter().try_for_each(|(owner, bytes)| charge(sql, owner, bytes))?;
+    Ok(missing)
+}
+
+/// Returns a session's jobs after a position, in order. [`Job::due_ms`] holds each job's position.
+pub fn read(sql: &mut dyn Sql, session: QueueId, after: i64) -> Result<Vec<Job>, Error> {
+    queue::list(sql, session, (after, i64::MAX), usize::MAX)
+}
+
+/// The stored queue of a connected session.
+#[derive(Debug)]
+pub struct Backlog {
+    /// The key of the session.
+    pub key: String,
+    /// The position of the last job.
+    pub last_position: i64,
+    /// The fencing token of the last connection that missed a message, or 0. See
+    /// [`record_overflow`].
+    pub overflow_token: i64,
+}
+
+/// Returns the sessions connected to the server incarnation `holder` that have queued jobs or have
+/// missed one.
+pub fn backlogs(sql: &mut dyn Sql, holder: &str) -> Result<Vec<Backlog>, Error> {
+    let select = "SELECT key, last_position, overflow_token FROM mqtt_session
+        WHERE holder = $1 AND (queued > 0 OR overflow_token = token)";
+    let backlog =
+        |row: &Row| Ok(Backlog { key: row.get(0)?, last_position: row.get(1)?, overflow_token: row.get(2)? });
+    sql.query(select, &[&holder])?.iter().map(backlog).collect()
+}
+
+/// Records that the session's current connection, if any, missed a message because the queue was
+/// full.
+pub fn record_overflow(sql: &mut dyn Sql, session: QueueId) -> Result<(), Error> {
+    let update = "UPDATE mqtt_session SET overflow_token = token WHERE id = $1 AND holder IS NOT NULL";
+    sql.execute(update, &[&session]).map(drop)
+}
+
+/// Updates the counters of the sessions whose jobs are about to be deleted with a channel.
+pub(crate) fn release_channel_usage(sql: &mut dyn Sql, channel: &str) -> Result<(), Error> {
+    lock_hub(sql)?;
+    let select = "SELECT mqtt_session.id, mqtt_session.owner, count(*), CAST(sum(bytes) AS BIGINT)
+        FROM job JOIN mqtt_session ON mqtt_session.id = job.queue WHERE channel = $1
+        GROUP BY mqtt_session.id, mqtt_session.owner";
+    for row in sql.query(select, &[&channel])? {
+        let update =
+            "UPDATE mqtt_session SET queued = queued - $2, queued_bytes = queued_bytes - $3 WHERE id = $1";
+        sql.execute(update, &[&row.0[0], &row.0[2], &row.0[3]])?;
+        charge(sql, row.get(1)?, -row.get::<i64>(3)?)?;
+    }
+    redeliveries::release_channel_usage(sql, channel)
+}
+
+/// Recomputes a session's queue usage and charges it to `owner`. This corrects the double counting
+/// of writes that were retried after an in-doubt commit.
+pub(crate) fn recount(sql: &mut dyn Sql, session: QueueId, owner: &str) -> Result<(), Error> {
+    let old = sql.query_one("SELECT owner, queued_bytes FROM mqtt_session WHERE id = $1", &[&session])?;
+    charge(sql, old.get(0)?, -old.get::<i64>(1)?)?;
+    let update = "UPDATE mqtt_session SET queued = (SELECT count(*) FROM job WHERE queue = $1),
+            queued_bytes = (SELECT CAST(coalesce(sum(bytes), 0) AS BIGINT) FROM job WHERE queue = $1)
+        WHERE id = $1 RETURNING queued_bytes";
+    let bytes = sql.query_one(update, &[&session])?.get(0)?;
+    charge(sql, owner, bytes)
+}
+
+/// Adjusts an owner's total usage across all session queues by `bytes`, which may be negative.
+pub(crate) fn charge(sql: &mut dyn Sql, owner: &str, bytes: i64) -> Result<(), Error> {
+    if bytes == 0 {
+        return Ok(());
+    }
+    let upsert = "INSERT INTO mqtt_usage (owner, bytes) VALUES ($1, $2)
+        ON CONFLICT (owner) DO UPDATE SET bytes = mqtt_usage.bytes + $2 RETURNING bytes";
+    if sql.query_one(upsert, &[&owner, &bytes])?.get::<i64>(0)? <= 0 {
+        sql.execute("DELETE FROM mqtt_usage WHERE owner = $1", &[&owner])?;
+    }
+    Ok(())
+}

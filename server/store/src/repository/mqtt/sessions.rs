@@ -1,0 +1,481 @@
+//! Persistent MQTT sessions: subscriptions, QoS 2 state and timers. Their messages are in
+//! [`super::session_queue`].
+//!
+//! Each connection gets a fencing token, which invalidates the writes of earlier connections.
+
+use crate::repository::feed::{self, Changes, FeedCursor, Version};
+use crate::repository::queue::{self, NewJob, QueueId};
+use crate::repository::lock_hub;
+use super::{redeliveries, session_queue};
+use crate::{Error, Reader, Row, Sql};
+use serde::{Deserialize, Serialize};
+use std::collections::HashMap;
+
+pub(crate) const FEED: &str = "sessions";
+/// A version lower than that of any subscription.
+const ALL_VERSIONS: i64 = -1;
+/// The queue of session expiry timers. Pass its jobs to [`expire`].
+pub const EXPIRIES: &str = "mqtt/timers";
+/// The queue of delayed will timers. Each job's metadata is the will.
+pub const WILLS: &str = "mqtt/wills";
+/// The bytes charged per received packet id, as an estimate of its row and index entry.
+pub const PACKET_BYTES: usize = 32;
+
+/// The id of a session and of its queue. It is never reused.
+pub type SessionId = QueueId;
+
+/// A connection's exclusive write access to a session.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fence {
+    pub session: SessionId,
+    /// The fencing token.
+    pub token: i64,
+}
+
+/// The client that a session belongs to, and its connection parameters.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Identity {
+    /// Identifies the session: a hash of the account and the client id.
+    pub key: String,
+    /// The client id. Empty for an imported session until its client reconnects.
+    pub client_id: String,
+    /// The client's name in the hub.
+    pub name: String,
+    /// The principal of the latest connection, as JSON.
+    pub principal: String,
+    /// The tenant that the session is charged to.
+    pub owner: String,
+    /// The bytes charged for the will and the packet ids.
+    pub extra_bytes: usize,
+    /// The `origin` of the server that the client is connected to, if any.
+    pub holder: Option<String>,
+    /// The session expiry interval, in seconds.
+    pub expiry_s: u32,
+}
+
+/// A stored session.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Session {
+    /// The session's id and current fencing token.
+    pub fence: Fence,
+    /// The feed version of the latest change.
+    pub version: i64,
+    pub identity: Identity,
+    /// The time of the last disconnect, in milliseconds since the Unix epoch.
+    pub left_ms: Option<i64>,
+    /// The number of undelivered messages.
+    pub queued: u64,
+    /// The subscriptions, ordered by number.
+    pub subscriptions: Vec<Subscription>,
+}
+
+/// A session's entry in the change feed.
+#[derive(Debug)]
+pub struct SessionUpdate {
+    pub session: Session,
+    /// The numbers of the deleted subscriptions, to be applied first. If this is `Some`, `session`
+    /// contains only new and changed subscriptions.
+    pub unsubscribed: Option<Vec<u64>>,
+}
+
+/// A subscription of a session.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Subscription {
+    /// Identifies the subscription within its session.
+    pub number: u64,
+    /// The topic filter.
+    pub filter: String,
+    /// The subscription options byte (MQTT 5.0 §3.8.3.1).
+    pub options: u16,
+    /// The subscription identifier, or 0.
+    pub identifier: u32,
+    /// Whether some retained messages have yet to be sent.
+    pub lacks_retained: bool,
+}
+
+/// A modification of a session.
+#[derive(Debug, Clone)]
+pub enum Change {
+    /// Adds or replaces a subscription.
+    Subscribe(Subscription),
+    /// Deletes the subscription with this number.
+    Unsubscribe(u64),
+    /// Records that the retained messages of all subscriptions have been sent.
+    RetainedSent,
+    /// Records the packet id of a received QoS 2 message.
+    Receive(u16),
+    /// Releases a QoS 2 packet id.
+    Release(u16),
+    /// Records a disconnect and starts the expiry and will timers.
+    Detach {
+        /// The seconds until the session expires. 0 deletes it immediately.
+        expiry_s: u32,
+        /// The will delay in seconds, and the serialized will for [`WILLS`].
+        will: Option<(u32, String)>,
+    },
+    /// Reverts a [`Change::Detach`] made by a peer that wrongly considered this server dead.
+    /// Contains this server's `origin`.
+    Reattach(String),
+    /// Deletes the session.
+    Delete,
+}
+
+impl Change {
+    /// Returns `true` if the change affects state that servers cache. Packet ids are not cached, so
+    /// QoS 2 writes only one small row.
+    pub fn is_cached(&self) -> bool {
+        !matches!(self, Change::Receive(_) | Change::Release(_) | Change::RetainedSent)
+    }
+
+    /// Returns `true` if the change deletes the session.
+    pub fn is_deletion(&self) -> bool {
+        matches!(self, Change::Detach { expiry_s: 0, .. } | Change::Delete)
+    }
+}
+
+/// A connection's request to take over or create a session.
+#[derive(Debug, Clone)]
+pub struct AttachRequest {
+    /// The identity of the new connection.
+    pub identity: Identity,
+    /// The stored session that the caller last saw, for optimistic concurrency control.
+    pub expected: Option<Fence>,
+    /// Whether to discard the stored session.
+    pub is_clean: bool,
+    /// Whether to also discard the stored session if it is past its expiry.
+    pub may_expire: bool,
+}
+
+/// The result of [`attach`].
+#[derive(Debug, Default)]
+pub struct AttachOutcome {
+    /// The new fencing token, or `None` if the connection needs no stored session.
+    pub fence: Option<Fence>,
+    /// Whether an earlier session was resumed.
+    pub is_resumed: bool,
+    /// The session's subscriptions, ordered by number.
+    pub subscriptions: Vec<Subscription>,
+    /// The session's unreleased QoS 2 packet ids.
+    pub received: Vec<u16>,
+    /// The delayed will of a discarded session, which the caller must publish.
+    pub will: Option<String>,
+}
+
+/// Creates, resumes or discards a session for a new connection. Returns `None` if the stored
+/// session does not match `request.expected`.
+pub fn attach(sql: &mut dyn Sql, request: &AttachRequest) -> Result<Option<AttachOutcome>, Error> {
+    let (version, identity) = (feed::advance(sql, FEED)?, &request.identity);
+    let select = "SELECT id, token, coalesce(left_ms + 1000 * expiry_s <= now_ms(), false)
+        FROM mqtt_session WHERE key = $1";
+    let row = sql.query_opt(select, &[&identity.key])?;
+    let stored = row.as_ref().map(decode_fence).transpose()?;
+    if stored.is_some() && stored != request.expected {
+        return Ok(None);
+    }
+
+    let starts_fresh = request.is_clean
+        || row.map_or(Ok(true), |row| row.get(2).map(|is_due: bool| is_due && request.may_expire))?;
+    let wills = queue::open(sql, WILLS)?;
+    let will = queue::get(sql, wills, &identity.key)?;
+    queue::cancel(sql, wills, &identity.key)?;
+    let mut outcome =
+        AttachOutcome { will: will.filter(|_| starts_fresh).map(|job| job.metadata), ..AttachOutcome::default() };
+
+    let id = match stored.filter(|_| !starts_fresh) {
+        Some(Fence { session, .. }) => {
+            cancel_expiry(sql, session)?;
+            let select = "SELECT number, filter, options, identifier, lacks_retained FROM mqtt_subscription
+                WHERE session = $1 ORDER BY number";
+            outcome.subscriptions =
+                sql.query(select, &[&session])?.iter().map(decode_subscription).collect::<Result<_, _>>()?;
+            let received = sql.query("SELECT packet FROM mqtt_received WHERE session = $1", &[&session])?;
+            outcome.received = received.iter().map(|row| row.get(0)).collect::<Result<_, _>>()?;
+            outcome.is_resumed = true;
+            session_queue::recount(sql, session, &identity.owner)?;
+            session
+        }
+        None => {
+            if let Some(old) = stored {
+                remove(sql, version, old.session)?;
+            }
+            if identity.expiry_s == 0 {
+                return Ok(Some(outcome));
+            }
+            queue::open(sql, &format!("mqtt/session/{}", identity.key))?
+        }
+    };
+
+    let upsert = "INSERT INTO mqtt_session
+            (id, key, version, token, client_id, name, principal, owner, extra_bytes, holder, expiry_s)
+        VALUES ($1, $2, $3, $3, $4, $5, $6, $7, $8, $9, $10) ON CONFLICT (id) DO UPDATE
+        SET version = $3, token = $3, client_id = $4, name = $5, principal = $6, owner = $7, extra_bytes = $8,
+            holder = $9, expiry_s = $10, left_ms = NULL";
+    let Identity { key, client_id, name, principal, owner, extra_bytes, holder, expiry_s } = identity;
+    let extra_bytes = extra_bytes + PACKET_BYTES * outcome.received.len();
+    let number = version.number;
+    sql.execute(
+        upsert,
+        &[&id, key, &number, client_id, name, principal, owner, &extra_bytes, holder, expiry_s],
+    )?;
+    outcome.fence = Some(Fence { session: id, token: number });
+    Ok(Some(outcome))
+}
+
+/// Applies changes in order. Returns `false`, without changing anything, if the token is stale or
+/// the session no longer exists.
+pub fn apply(sql: &mut dyn Sql, fence: Fence, changes: &[Change]) -> Result<bool, Error> {
+    lock_hub(sql)?;
+    let id = fence.session;
+    let select = "SELECT key FROM mqtt_session WHERE id = $1 AND token = $2";
+    let Some(row) = sql.query_opt(select, &[&id, &fence.token])? else { return Ok(false) };
+
+    let version = changes.iter().any(Change::is_cached).then(|| feed::advance(sql, FEED)).transpose()?;
+    if let Some(version) = version {
+        sql.execute("UPDATE mqtt_session SET version = $2 WHERE id = $1", &[&id, &version.number])?;
+        let key: &str = row.get(0)?;
+        let unsubscribed = changes.iter().filter_map(|change| match change {
+            Change::Unsubscribe(number) => Some(format!("{key}/{number}")),
+            _ => None,
+        });
+        let keys: Vec<String> = unsubscribed.collect();
+        version.log_deletions(sql, &keys.iter().map(|key| (&**key, version.now_ms)).collect::<Vec<_>>())?;
+    }
+
+    for change in changes {
+        match change {
+            Change::Subscribe(Subscription { number, filter, options, identifier, lacks_retained }) => {
+                let upsert = "INSERT INTO mqtt_subscription
+                        (session, number, filter, options, identifier, lacks_retained, version)
+                    VALUES ($1, $2, $3, $4, $5, $6, $7) ON CONFLICT (session, number) DO UPDATE
+                    SET filter = $3, options = $4, identifier = $5, lacks_retained = $6, version = $7";
+                let version = version.map_or(0, |version| version.number);
+                sql.execute(upsert, &[&id, number, filter, options, identifier, lacks_retained, &version])?;
+            }
+            Change::Unsubscribe(number) => {
+                sql.execute(
+                    "DELETE FROM mqtt_subscription WHERE session = $1 AND number = $2",
+                    &[&id, number],
+                )?;
+            }
+            Change::RetainedSent => {
+                let update =
+                    "UPDATE mqtt_subscription SET lacks_retained = false WHERE session = $1 AND lacks_retained";
+                sql.execute(update, &[&id])?;
+            }
+            Change::Receive(packet) => {
+                let insert =
+                    "INSERT INTO mqtt_received (session, packet) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+                sql.execute(insert, &[&id, packet])?;
+            }
+            Change::Release(packet) => {
+                sql.execute("DELETE FROM mqtt_received WHERE session = $1 AND packet = $2", &[&id, packet])?;
+            }
+            Change::Detach { expiry_s: 0, .. } | Change::Delete => {
+                return version.map_or(Ok(false), |version| remove(sql, version, id));
+            }
+            Change::Detach { expiry_s, will } => detach(sql, id, row.get(0)?, *expiry_s, will.as_ref())?,
+            Change::Reattach(holder) => {
+                sql.execute(
+                    "UPDATE mqtt_session SET holder = $2, left_ms = NULL WHERE id = $1",
+                    &[&id, holder],
+                )?;
+                cancel_expiry(sql, id)?;
+            }
+        }
+    }
+    Ok(true)
+}
+
+/// Deletes the session of a claimed [`EXPIRIES`] job, unless its client has reconnected in the
+/// meantime.
+pub fn expire(sql: &mut dyn Sql, job: &queue::Job) -> Result<(), Error> {
+    lock_hub(sql)?;
+    let session = job.key.as_deref().and_then(|key| key.strip_prefix("expiry/")?.parse().ok());
+    if let ([true], Some(session)) = (&queue::ack(sql, &[job.lease])?[..], session) {
+        delete(sql, session)?;
+    }
+    Ok(())
+}
+
+/// Deletes a session regardless of its fencing token. Returns whether it existed.
+pub fn delete(sql: &mut dyn Sql, session: SessionId) -> Result<bool, Error> {
+    let version = feed::advance(sql, FEED)?;
+    remove(sql, version, session)
+}
+
+/// Returns the fence and last disconnect time of the session with this key.
+pub fn find(sql: &mut dyn Sql, key: &str) -> Result<Option<(Fence, Option<i64>)>, Error> {
+    let row = sql.query_opt("SELECT id, token, left_ms FROM mqtt_session WHERE key = $1", &[&key])?;
+    row.map(|row| Ok((decode_fence(&row)?, row.get(2)?))).transpose()
+}
+
+/// Moves a detached session's disconnect time and timers `by_ms` milliseconds into the past.
+pub fn backdate(sql: &mut dyn Sql, session: SessionId, key: &str, by_ms: i64) -> Result<(), Error> {
+    sql.execute("UPDATE mqtt_session SET left_ms = left_ms - $2 WHERE id = $1", &[&session, &by_ms])?;
+    for (name, key) in [(EXPIRIES, &*expiry_key(session)), (WILLS, key)] {
+        let timers = queue::open(sql, name)?;
+        sql.execute(
+            "UPDATE job SET due_ms = due_ms - $3 WHERE queue = $1 AND key = $2",
+            &[&timers, &key, &by_ms],
+        )?;
+    }
+    Ok(())
+}
+
+/// Selects the columns that [`with_subscriptions`] expects.
+macro_rules! select_sessions {
+    ($rest:literal) => {
+        concat!(
+            "SELECT id, token, version, key, client_id, name, principal, owner, extra_bytes, holder, expiry_s, left_ms,
+                queued FROM mqtt_session ",
+            $rest
+        )
+    };
+}
+
+/// Returns the changes after a cursor. Deletions are reported by key.
+///
+/// A session includes all its subscriptions only if a connection has attached to it since the
+/// cursor, so the cost of a `SUBSCRIBE` does not grow with the number of existing subscriptions.
+pub fn changes(sql: &mut dyn Reader, since: FeedCursor) -> Result<Changes<SessionUpdate>, Error> {
+    let mut changes = feed::changes(sql, FEED, since, |sql, after| {
+        let rows = sql.query(select_sessions!("WHERE version > $1"), &[&after])?;
+        let (updated, reattached): (Vec<_>, Vec<_>) =
+            rows.into_iter().partition(|row| decode_fence(row).is_ok_and(|fence| fence.token <= after));
+        let partial = with_subscriptions(sql, &updated, after)?.into_iter().map(|session| (session, Some(Vec::new())));
+        let full = with_subscriptions(sql, &reattached, ALL_VERSIONS)?.into_iter().map(|session| (session, None));
+        Ok(partial.chain(full).map(|(session, unsubscribed)| SessionUpdate { session, unsubscribed }).collect())
+    })?;
+
+    let mut unsubscribed = HashMap::<String, Vec<u64>>::new();
+    changes.deleted.retain(|key| {
+        let Some((key, number)) = key.split_once('/') else { return true };
+        unsubscribed.entry(key.to_owned()).or_default().extend(number.parse::<u64>());
+        false
+    });
+    for row in &mut changes.rows {
+        if let Some(numbers) = &mut row.unsubscribed {
+            *numbers = unsubscribed.remove(&row.session.identity.key).unwrap_or_default();
+        }
+    }
+    Ok(changes)
+}
+
+/// Returns the sessions whose latest change is newer than `version`, with all their subscriptions.
+pub fn changed_after(sql: &mut dyn Sql, version: i64) -> Result<Vec<Session>, Error> {
+    let rows = sql.query(select_sessions!("WHERE version > $1"), &[&version])?;
+    with_subscriptions(sql, &rows, ALL_VERSIONS)
+}
+
+/// Lists up to `limit` sessions in id order, optionally filtered by client id or name.
+pub fn list(sql: &mut dyn Sql, name: Option<&str>, limit: usize) -> Result<Vec<Session>, Error> {
+    let select = select_sessions!(
+        "WHERE CAST($1 AS TEXT) IS NULL OR client_id = $1 OR name = $1 ORDER BY id LIMIT $2"
+    );
+    let rows = sql.query(select, &[&name, &limit])?;
+    with_subscriptions(sql, &rows, ALL_VERSIONS)
+}
+
+fn detach(
+    sql: &mut dyn Sql,
+    id: SessionId,
+    key: &str,
+    expiry_s: u32,
+    will: Option<&(u32, String)>,
+) -> Result<(), Error> {
+    let update = "UPDATE mqtt_session SET holder = NULL, left_ms = now_ms(), expiry_s = $2,
+            extra_bytes = $3 + $4 * (SELECT count(*) FROM mqtt_received WHERE session = $1)
+        WHERE id = $1 RETURNING left_ms";
+    let will_bytes = will.map_or(0, |(_, will)| will.len());
+    let left_ms: i64 = sql.query_one(update, &[&id, &expiry_s, &will_bytes, &PACKET_BYTES])?.get(0)?;
+
+    let mut set_timer = |name, key, seconds: u32, metadata| {
+        let due_ms = Some(left_ms + 1000 * i64::from(seconds.min(expiry_s)));
+        let timers = queue::open(sql, name)?;
+        queue::enqueue(sql, timers, &[NewJob { key: Some(key), due_ms, metadata, ..NewJob::default() }])
+    };
+    let expiry_key = expiry_key(id);
+    set_timer(EXPIRIES, &expiry_key, expiry_s, "")?;
+    will.map_or(Ok(()), |(delay_s, will)| set_timer(WILLS, key, *delay_s, will))
+}
+
+/// Deletes a session and its queue. Its delayed will becomes due (MQTT 5.0 §3.1.3.2.2), and its
+/// shared-subscription messages are queued for redelivery to other members (§4.8.2).
+fn remove(sql: &mut dyn Sql, version: Version, id: SessionId) -> Result<bool, Error> {
+    let delete = "DELETE FROM mqtt_session WHERE id = $1 RETURNING key, owner, queued_bytes, principal";
+    let Some(row) = sql.query_opt(delete, &[&id])? else { return Ok(false) };
+    let key: &str = row.get(0)?;
+    let moved = redeliveries::move_from_session(sql, id, row.get(1)?, row.get(3)?)?;
+    session_queue::charge(sql, row.get(1)?, moved - row.get::<i64>(2)?)?;
+    queue::delete(sql, id)?;
+
+    cancel_expiry(sql, id)?;
+    let make_due = "UPDATE job SET due_ms = now_ms() WHERE queue = $1 AND key = $2 AND NOT is_leased";
+    let wills = queue::open(sql, WILLS)?;
+    sql.execute(make_due, &[&wills, &key])?;
+    version.log_deletions(sql, &[(key, version.now_ms)])?;
+    Ok(true)
+}
+
+/// Decodes sessions, with the subscriptions whose version exceeds `after`.
+fn with_subscriptions(sql: &mut dyn Sql, rows: &[Row], after: i64) -> Result<Vec<Session>, Error> {
+    if rows.is_empty() {
+        return Ok(Vec::new());
+    }
+    let ids = rows.iter().map(|row| row.get(0)).collect::<Result<Vec<i64>, _>>()?;
+    let select = "SELECT number, filter, options, identifier, lacks_retained, session FROM mqtt_subscription
+        WHERE session = ANY($1) AND version > $2";
+    let mut subscriptions = HashMap::<i64, Vec<Subscription>>::new();
+    for row in sql.query(select, &[&ids, &after])? {
+        subscriptions.entry(row.get(5)?).or_default().push(decode_subscription(&row)?);
+    }
+    // Sort here, because `ORDER BY` could make the planner choose the primary key and read every
+    // subscription.
+    for list in subscriptions.values_mut() {
+    list.sort_by_key(|subscription| subscription.number);
+    }
+
+    let session = |row: &Row| {
+        Ok(Session {
+            fence: decode_fence(row)?,
+            version: row.get(2)?,
+            identity: Identity {
+                key: row.get(3)?,
+                client_id: row.get(4)?,
+                name: row.get(5)?,
+                principal: row.get(6)?,
+                owner: row.get(7)?,
+                extra_bytes: row.get(8)?,
+                holder: row.get(9)?,
+                expiry_s: row.get(10)?,
+            },
+            left_ms: row.get(11)?,
+            queued: row.get(12)?,
+            subscriptions: subscriptions.remove(&row.get::<i64>(0)?).unwrap_or_default(),
+        })
+    };
+    rows.iter().map(session).collect()
+}
+
+fn decode_fence(row: &Row) -> Result<Fence, Error> {
+    Ok(Fence { session: row.get(0)?, token: row.get(1)? })
+}
+
+fn decode_subscription(row: &Row) -> Result<Subscription, Error> {
+    Ok(Subscription {
+        number: row.get(0)?,
+        filter: row.get(1)?,
+        options: row.get(2)?,
+        identifier: row.get(3)?,
+        lacks_retained: row.get(4)?,
+    })
+}
+
+fn expiry_key(session: SessionId) -> String {
+    format!("expiry/{session}")
+}
+
+fn cancel_expiry(sql: &mut dyn Sql, session: SessionId) -> Result<(), Error> {
+    let timers = queue::open(sql, EXPIRIES)?;
+    queue::cancel(sql, timers, &expiry_key(session)).map(drop)
+}

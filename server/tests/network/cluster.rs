@@ -1,0 +1,303 @@
+//! A cluster of membership state machines on a simulated network.
+//!
+//! Servers can be started, suspended, killed and restarted. Each one records its events with
+//! timestamps.
+
+use super::{Network, Conditions};
+use hubbub_hub::Now;
+use hubbub_server::cluster::membership::{Effect, Event, Membership, Settings, State};
+use hubbub_server::cluster::crypto::KeyRing;
+use hubbub_server::cluster::Member;
+use std::cmp::Reverse;
+use std::collections::{BTreeSet, BinaryHeap};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+use uuid::Uuid;
+
+/// The wall-clock start time of every simulation, as Unix time in milliseconds.
+pub const EPOCH_MS: i64 = 1_777_627_800_000;
+
+/// A simulated server, which keeps its address across restarts.
+pub struct SimServer {
+    /// The current incarnation's membership state, or `None` if the server was killed.
+    pub membership: Option<Membership>,
+    pub addr: SocketAddr,
+    /// The emitted events, each with the time since the simulation started.
+    pub events: Vec<(Duration, Event)>,
+    /// The skew of the server's wall clock.
+    pub clock_skew_ms: i64,
+    suspended: bool,
+    socket_buffer: Vec<(SocketAddr, Vec<u8>)>,
+    deadline: Option<Instant>,
+}
+
+/// A set of servers and the network between them.
+pub struct SimCluster {
+    pub network: Network,
+    pub servers: Vec<SimServer>,
+    /// If set, records every sent packet as `(from, to, packet)`.
+    pub captured: Option<Vec<(SocketAddr, SocketAddr, Vec<u8>)>>,
+    seed: u64,
+    incarnations: u64,
+    start: Instant,
+    time: Duration,
+    deadlines: BinaryHeap<Reverse<(Instant, usize)>>,
+}
+
+/// Returns the peer address of the server with this index.
+pub fn addr(server: usize) -> SocketAddr {
+    SocketAddr::from(([10, 0, (server / 250) as u8, (server % 250) as u8 + 1], 7001))
+}
+
+/// Returns the cluster's shared key ring.
+pub fn keys() -> KeyRing {
+    KeyRing::new("lab", &["a secret".to_owned()])
+}
+
+impl SimCluster {
+    /// Starts `servers` servers, each with server 0 as its seed.
+    pub fn start(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
+        let mut cluster = SimCluster {
+            network: Network::new(seed, conditions),
+            servers: Vec::new(),
+            captured: None,
+            seed,
+            incarnations: 0,
+            start: Instant::now(),
+            time: Duration::ZERO,
+            deadlines: BinaryHeap::new(),
+        };
+        for index in 0..servers {
+            cluster.servers.push(SimServer {
+                membership: None,
+                addr: addr(index),
+                events: Vec::new(),
+                clock_skew_ms: 0,
+                suspended: false,
+                socket_buffer: Vec::new(),
+                deadline: None,
+            });
+            cluster.start_server(index, &[0]);
+        }
+        cluster
+    }
+
+    /// Starts `servers` servers with fully populated member tables.
+    pub fn start_converged(seed: u64, servers: usize, conditions: Conditions) -> SimCluster {
+        let mut cluster = SimCluster::start(seed, servers, conditions);
+        let members: Vec<Member> = (0..servers).map(|s| cluster.membership(s).me().clone()).collect();
+        for server in 0..servers {
+            let others = members.iter().filter(|m| m.peer_addr != addr(server)).cloned();
+            cluster.with_membership(server, |membership, now| membership.add_members(now, others));
+        }
+        cluster
+    }
+
+    /// Starts a new incarnation of a server, which announces itself to `seeds`.
+    pub fn start_server(&mut self, server: usize, seeds: &[usize]) {
+        self.incarnations += 1;
+        let now = self.now(server);
+        let mut tail = [0; 10];
+        tail[2..].copy_from_slice(&self.incarnations.to_be_bytes());
+        let member = Member {
+            id: uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &tail).into_uuid(),
+            generation: 0,
+            name: format!("server-{server}"),
+            pid: 1000 + self.incarnations as u32,
+            client_addr: SocketAddr::new(addr(server).ip(), 7000),
+            peer_addr: addr(server),
+            version: "0.1.0".to_owned(),
+        };
+        let seed = Some(self.seed ^ (self.incarnations << 20));
+        let membership = Membership::new(member, Settings { seed, keys: keys(), max_packet: 1400 }, now);
+
+        let node = &mut self.servers[server];
+        node.membership = Some(membership);
+        node.suspended = false;
+        node.socket_buffer.clear();
+        for seed in seeds.iter().filter(|seed| **seed != server) {
+            self.with_membership(server, |membership, now| membership.announce(now, addr(*seed)));
+        }
+        self.apply_effects(server);
+    }
+
+    /// Kills a server without notifying its peers.
+    pub fn kill(&mut self, server: usize) {
+        self.servers[server].membership = None;
+        self.servers[server].deadline = None;
+    }
+
+    /// Suspends a server, like SIGSTOP. Incoming packets are buffered.
+    pub fn suspend(&mut self, server: usize) {
+        self.servers[server].suspended = true;
+    }
+
+    /// Resumes a server. `timeout_first` selects whether it handles its timers before the buffered
+    /// packets.
+    pub fn resume(&mut self, server: usize, timeout_first: bool) {
+        self.servers[server].suspended = false;
+        if timeout_first {
+            self.with_membership(server, |membership, now| membership.handle_timeout(now));
+        }
+        for (from, packet) in std::mem::take(&mut self.servers[server].socket_buffer) {
+            self.with_membership(server, |membership, now| {
+                let _ = membership.handle_packet(now, from, &packet);
+            });
+        }
+        self.with_membership(server, |membership, now| membership.handle_timeout(now));
+    }
+
+    /// Calls `call` on a server's membership and applies the resulting effects.
+    pub fn with_membership<R>(&mut self, server: usize, call: impl FnOnce(&mut Membership, Now) -> R) -> R {
+        let now = self.now(server);
+        let result = call(self.servers[server].membership.as_mut().expect("the server is running"), now);
+        self.apply_effects(server);
+        result
+    }
+
+    fn apply_effects(&mut self, server: usize) {
+        let (now, time) = (self.start + self.time, self.time);
+        let node = &mut self.servers[server];
+        let Some(membership) = &mut node.membership else { return };
+        while let Some(effect) = membership.poll() {
+            match effect {
+                Effect::Send { to, packet } => {
+                    if let Some(captured) = &mut self.captured {
+                        captured.push((node.addr, to, packet.clone()));
+                    }
+                    self.network.send(now, node.addr, to, packet);
+                }
+                Effect::Event(event) => node.events.push((time, event)),
+            }
+        }
+        let deadline = membership.deadline();
+        if deadline != node.deadline {
+            node.deadline = deadline;
+            self.deadlines.extend(deadline.map(|at| Reverse((at, server))));
+        }
+    }
+
+    /// Advances the simulation by `duration`.
+    pub fn run_for(&mut self, duration: Duration) {
+        let end = self.start + self.time + duration;
+        loop {
+            let timer = self.deadlines.peek().map(|Reverse((at, _))| *at);
+            let next = [timer, self.network.next_arrival()].into_iter().flatten().min();
+            let Some(next) = next.filter(|next| *next <= end) else { break };
+            self.time = self.time.max(next - self.start);
+            while let Some(delivery) = self.network.pop_arrived(next) {
+                self.deliver(delivery.from, delivery.to, &delivery.packet);
+            }
+            while let Some(Reverse((at, server))) = self.deadlines.peek().copied().filter(|d| d.0 .0 <= next)
+            {
+                self.deadlines.pop();
+                let node = &mut self.servers[server];
+                if node.deadline == Some(at) {
+                    node.deadline = None;
+                    if !node.suspended && node.membership.is_some() {
+                        self.with_membership(server, |membership, now| membership.handle_timeout(now));
+                    }
+                }
+            }
+        }
+        self.time = end - self.start;
+    }
+
+    /// Delivers a packet to the server at `to`, bypassing the network.
+    pub fn deliver(&mut self, from: SocketAddr, to: SocketAddr, packet: &[u8]) {
+        let octets = match to {
+            SocketAddr::V4(to) => to.ip().octets(),
+            SocketAddr::V6(_) => return,
+        };
+        let server = usize::from(octets[2]) * 250 + usize::from(octets[3]) - 1;
+        if server >= self.servers.len() {
+            return;
+        }
+        let node = &mut self.servers[server];
+        if node.suspended {
+            if node.socket_buffer.len() < 1000 {
+                node.socket_buffer.push((from, packet.to_vec()));
+            }
+        } else if node.membership.is_some() {
+            self.with_membership(server, |membership, now| {
+                let _ = membership.handle_packet(now, from, packet);
+            });
+        }
+    }
+
+    /// Advances in 50 ms steps until `condition` holds. Returns the elapsed time, or `None` on
+    /// timeout.
+    pub fn run_until(&mut self, timeout: Duration, condition: impl Fn(&SimCluster) -> bool) -> Option<Duration> {
+        let start = self.time;
+        while !condition(self) {
+            if self.time - start >= timeout {
+                return None;
+            }
+            self.run_for(Duration::from_millis(50));
+        }
+        Some(self.time - start)
+    }
+
+    /// Returns a running server's membership.
+    pub fn membership(&self, server: usize) -> &Membership {
+        self.servers[server].membership.as_ref().expect("the server is running")
+    }
+
+    /// Returns the run ID of a server's current incarnation.
+    pub fn id(&self, server: usize) -> Uuid {
+        self.membership(server).me().id
+    }
+
+    /// Returns the state of `other`'s latest incarnation in `server`'s member table.
+    pub fn state_of(&self, server: usize, other: usize) -> Option<State> {
+        let is_other = |m: &&hubbub_server::cluster::membership::MemberRef<'_>| m.member.peer_addr == addr(other);
+        let members: Vec<_> = self.membership(server).members().collect();
+        members.iter().filter(is_other).max_by_key(|m| (m.member.id, m.member.generation)).map(|m| m.state)
+    }
+
+    /// Returns the addresses of the members that `server` considers alive or suspect.
+    pub fn view(&self, server: usize) -> BTreeSet<SocketAddr> {
+        let is_live = |state| matches!(state, State::Alive | State::Suspect);
+        self.membership(server).members().filter(|m| is_live(m.state)).map(|m| m.member.peer_addr).collect()
+    }
+
+    /// Returns `true` if every active server's view contains exactly the active servers.
+    pub fn is_converged(&self) -> bool {
+        let active = self.active_servers();
+        let all: BTreeSet<_> = active.iter().map(|server| addr(*server)).collect();
+        active.iter().all(|server| {
+            let mut view = self.view(*server);
+            view.insert(addr(*server));
+            view == all
+        })
+    }
+
+    /// Returns the servers that are running and not suspended.
+    pub fn active_servers(&self) -> Vec<usize> {
+        let is_live = |s: &usize| self.servers[*s].membership.is_some() && !self.servers[*s].suspended;
+        (0..self.servers.len()).filter(is_live).collect()
+    }
+
+    /// Returns the number of `Down` events recorded by all servers.
+    pub fn down_event_count(&self) -> usize {
+        let down = |e: &&(Duration, Event)| matches!(e.1, Event::Down { .. });
+        self.servers.iter().map(|node| node.events.iter().filter(down).count()).sum()
+    }
+
+    pub fn clear_events(&mut self) {
+        for server in &mut self.servers {
+            server.events.clear();
+        }
+    }
+
+    /// Returns the time since the simulation started.
+    pub fn time(&self) -> Duration {
+        self.time
+    }
+
+    /// Returns the monotonic and wall-clock time on `server`.
+    pub fn now(&self, server: usize) -> Now {
+        let skew = self.servers.get(server).map_or(0, |node| node.clock_skew_ms);
+        Now { instant: self.start + self.time, unix_ms: EPOCH_MS + self.time.as_millis() as i64 + skew }
+    }
+}

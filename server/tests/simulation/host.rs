@@ -1,0 +1,411 @@
+//! Simulated hosts and their server processes.
+//!
+//! This module mirrors the cluster driver, [`hubbub_server::cluster::driver`]: it performs the same
+//! steps in the same order on simulated sockets.
+
+use crate::world::{trace, Event, Time, World, MS, SEC};
+use hubbub_hub::outbox::block::{Block, EncodedBlock};
+use hubbub_hub::{TurnContext, Hub, Now, Remote, SysEvent};
+use hubbub_server::auth::AccessControl;
+use hubbub_server::cluster::membership::{Settings, State};
+use hubbub_server::cluster::node::{Effect, Node};
+use hubbub_server::cluster::peers::enqueue;
+use hubbub_server::cluster::server_manager::{MemberStatus, ServerManager};
+use hubbub_server::cluster::link::frame;
+use hubbub_server::cluster::{Load, Member, Peer};
+use hubbub_server::operations::Server;
+use hubbub_server::services::Services;
+use hubbub_shared::protocol::limits::Limits;
+use std::collections::{BTreeMap, HashMap};
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use uuid::Uuid;
+
+const LINK_TIMEOUT_MS: u64 = 5_000;
+const PAUSE_THRESHOLD: Time = 2_500 * MS;
+
+/// A machine that runs one server at a time.
+pub struct Host {
+    pub name: String,
+    pub addr: SocketAddr,
+    /// The number of times that the host's address has changed.
+    pub addr_changes: u8,
+    pub process: Option<Process>,
+    /// Whether the host is up. If so, it refuses connections while no server is running; otherwise
+    /// they time out.
+    pub is_up: bool,
+    pub clock_skew_ms: i64,
+}
+
+/// One incarnation of a server.
+pub struct Process {
+    /// The incarnation's number, which is unique within the simulation.
+    pub incarnation: u64,
+    pub server: Arc<Server>,
+    pub node: Node,
+    /// Established links by id: the peer, the connection, and this server's side of it.
+    pub links: BTreeMap<u64, (Arc<Peer>, u64, usize)>,
+    /// The indexes of the connected clients, by client key.
+    pub clients: HashMap<u64, usize>,
+    pub suspended: bool,
+    /// Events that became due while the process was suspended.
+    pub deferred: Vec<Event>,
+    pub leaving: bool,
+    last_link: u64,
+    last_heartbeat: Time,
+    /// Packets that arrived while the process was suspended.
+    socket_buffer: Vec<(SocketAddr, Vec<u8>)>,
+    deadline: Option<Time>,
+}
+
+impl Process {
+    pub fn id(&self) -> Uuid {
+        self.server.cluster.id
+    }
+
+    pub fn next_link(&mut self) -> u64 {
+        self.last_link += 1;
+        self.last_link
+    }
+}
+
+impl Host {
+    /// Returns the deadline of the next timer, unless the process is suspended.
+    pub fn deadline(&self) -> Option<Time> {
+        self.process.as_ref().filter(|process| !process.suspended)?.deadline
+    }
+}
+
+fn member_statuses(node: &Node, now: Now) -> Vec<MemberStatus> {
+    let statuses = node.members().map(|entry| MemberStatus {
+        member: entry.member.clone(),
+        state: entry.state,
+        load: entry.load,
+        updated: now,
+    });
+    statuses.collect()
+}
+
+impl World {
+    /// Starts a new incarnation on `host`, which contacts `seeds`.
+    pub fn start_server(&mut self, host: usize, seeds: &[SocketAddr]) {
+        self.incarnations += 1;
+        let (incarnation, now) = (self.incarnations, self.now(host));
+        let mut tail = [0; 10];
+        self.rng.fill(&mut tail);
+        let id = uuid::Builder::from_unix_timestamp_millis(now.unix_ms as u64, &tail).into_uuid();
+        let Host { name, addr, .. } = &self.hosts[host];
+        let (name, addr) = (name.clone(), *addr);
+        trace!(self, "{name} starts as incarnation {incarnation} at {addr}");
+
+        let client_addr = SocketAddr::new(addr.ip(), 7411);
+        let me = Member {
+            id,
+            generation: 0,
+            name: name.clone(),
+            pid: incarnation as u32,
+            client_addr,
+            peer_addr: addr,
+            version: "0.1.0".into(),
+        };
+
+        let services = Arc::<Services>::default();
+        let cluster =
+            Arc::new(ServerManager::new(&name, id, now, services.clone(), AccessControl::allow_all().into()));
+        cluster.set_addrs(client_addr, Some(addr));
+        let hub =
+            Hub::new(&name, &cluster.origin, Limits::default(), vec![services.clone(), cluster.clone()]);
+        let settings = Settings {
+            seed: Some(self.rng.u64(..)),
+            keys: crate::network::cluster::keys(),
+            max_packet: 1_400,
+        };
+        let process = Process {
+            incarnation,
+            server: Arc::new(Server::new(Arc::new(hub), services, cluster, None)),
+            node: Node::new(me, settings, now),
+            links: BTreeMap::new(),
+            clients: HashMap::new(),
+            suspended: false,
+            deferred: Vec::new(),
+            leaving: false,
+            last_link: 0,
+            last_heartbeat: self.time,
+            socket_buffer: Vec::new(),
+            deadline: None,
+        };
+
+        self.hosts[host].process = Some(process);
+        self.connect_watcher(host);
+        self.schedule(host, SEC, Event::Heartbeat);
+        for seed in seeds.iter().filter(|seed| **seed != addr) {
+            self.contact_seed(host, *seed, 250);
+        }
+        self.finish_turn(host, TurnContext::new(now));
+    }
+
+    /// Contacts a seed address and schedules the next attempt with exponential backoff.
+    pub fn contact_seed(&mut self, host: usize, addr: SocketAddr, backoff_ms: u64) {
+        self.with_node(host, |node, now| node.add_seed(now, addr));
+        let delay = backoff_ms * MS * self.rng.u64(750..1250) / 1000;
+        self.schedule(host, delay, Event::ContactSeed(addr, (backoff_ms * 2).min(10_000)));
+    }
+
+    /// Delivers a packet to the process at `to`.
+    pub fn deliver_packet(&mut self, from: SocketAddr, to: SocketAddr, deliver_packet: Vec<u8>) {
+        let Some(host) = self.hosts.iter().position(|host| host.addr == to) else { return };
+        let Some(process) = self.process_mut(host) else { return };
+        if process.suspended {
+            if process.socket_buffer.len() < 300 {
+                process.socket_buffer.push((from, deliver_packet));
+            }
+            return;
+        }
+        self.with_node(host, |node, now| {
+            let _ = node.handle_packet(now, from, &deliver_packet);
+        });
+    }
+
+    /// Runs a process's expired timers.
+    pub fn run_timers(&mut self, host: usize) {
+        let now = self.now(host);
+        let Some(process) = self.process(host) else { return };
+        let server = process.server.clone();
+        let is_due = |at: Option<std::time::Instant>| at.is_some_and(|at| at <= now.instant);
+        if is_due(process.node.deadline()) {
+            let jitter = self.rng.f64();
+            self.with_node(host, |node, now| node.handle_timeout(now, jitter));
+        }
+        if is_due(server.services.next_deadline()) {
+            let mut turn = TurnContext::new(now);
+            server.services.expire(&server.hub, &mut turn);
+            self.finish_turn(host, turn);
+        }
+        self.update_deadline(host);
+    }
+
+    fn update_deadline(&mut self, host: usize) {
+        let Some(process) = self.process(host) else { return };
+        let deadlines = [process.node.deadline(), process.server.services.next_deadline()];
+        let deadline = deadlines.into_iter().flatten().min().map(|at| self.time_of(at));
+        if let Some(process) = self.process_mut(host) {
+            process.deadline = deadline;
+        }
+    }
+
+    /// Calls `handle` on a host's node and applies the resulting effects.
+    pub fn with_node(&mut self, host: usize, handle: impl FnOnce(&mut Node, Now)) {
+        let now = self.now(host);
+        let Some(process) = self.process_mut(host) else { return };
+        handle(&mut process.node, now);
+        let mut effects = Vec::new();
+        while let Some(effect) = process.node.poll() {
+            effects.push(effect);
+        }
+        let changed = effects.iter().any(|e| matches!(e, Effect::MemberUp(_) | Effect::MemberDown { .. }));
+        let mut turn = TurnContext::new(now);
+        for effect in effects {
+            self.apply_effect(host, effect, now, &mut turn);
+        }
+        if let Some(process) = self.process(host).filter(|_| changed) {
+            process.server.cluster.set_members(member_statuses(&process.node, now));
+        }
+        self.finish_turn(host, turn);
+    }
+
+    fn apply_effect(&mut self, host: usize, effect: Effect, now: Now, turn: &mut TurnContext) {
+        let Some(process) = self.process(host) else { return };
+        let server = process.server.clone();
+        let (peers, name) = (&server.cluster.peers, &server.hub.name);
+        let link_of =
+            |link: u64| process.links.get(&link).map(|(peer, conn, side)| (peer.clone(), *conn, *side));
+        match effect {
+            Effect::Send { to, packet } => {
+                let from = self.hosts[host].addr;
+                self.network.send(now.instant, from, to, packet);
+            }
+            Effect::Dial { peer, addr } => self.dial(host, peer, addr),
+            Effect::Adopt { link } => {
+                let mut bytes = Vec::new();
+                frame::encode_adopt(&mut bytes);
+                if let Some((peer, ..)) = link_of(link) {
+                    enqueue(&peer, &EncodedBlock::new(Block::from(bytes)), turn);
+                }
+            }
+            Effect::Activate { link } => {
+                let Some((peer, ..)) = link_of(link) else { panic!("{name} activates an unknown link") };
+                trace!(self, "{name} activates link {link} to {}", peer.name);
+                assert!(peers.get(peer.member.id).is_none(), "{name} uses two links to {}", peer.name);
+                peers.activate(&server.hub, &peer, turn);
+            }
+            Effect::Close { link, reason } => {
+                let Some((peer, conn, side)) = link_of(link) else { return };
+                trace!(self, "{name} closes link {link} to {}: {reason:?}", peer.name);
+                self.close_endpoint(conn, side);
+            }
+            Effect::LinkLost { peer: id } => {
+                let Some(peer) = peers.get(id) else { return };
+                trace!(self, "{name} has lost its link to {}", peer.name);
+                peers.deactivate(&server.hub, &peer, turn);
+            }
+            Effect::MemberUp(member) => {
+                trace!(self, "{name}: member {} is up, incarnation {}", member.name, member.pid);
+                let (name, origin) = (member.name.as_str(), member.origin());
+                server.hub.announce_for(name, &SysEvent::ServerJoined { name, origin: &origin }, turn);
+            }
+            Effect::MemberDown { member, left } => {
+                trace!(self, "{name}: member {} is down, incarnation {}, left: {left}", member.name, member.pid);
+                let (name, origin) = (member.name.as_str(), member.origin());
+                let (event, reason) = if left {
+                    (SysEvent::ServerLeft { name, origin: &origin }, "server-left")
+                } else {
+                    (SysEvent::ServerDown { name, origin: &origin }, "server-lost")
+                };
+                peers.remove_server(&server.hub, member.id, name, reason, turn);
+                server.hub.announce_for(name, &event, turn);
+            }
+            Effect::Rejoined => trace!(self, "{name} rejoins after being declared dead"),
+            Effect::Conflict { message, .. } => panic!("{name} is in conflict: {message}"),
+        }
+    }
+
+    /// Finishes a turn and flushes all dirty outboxes.
+    pub fn finish_turn(&mut self, host: usize, mut turn: TurnContext) {
+        let Some(server) = self.server(host) else { return };
+        server.hub.finish_turn(&mut turn);
+        let dirty = turn.into_dirty();
+        for peer in dirty.peers.iter() {
+            self.flush_peer(host, peer);
+        }
+        for client in dirty.clients.iter() {
+            self.flush_client(host, client);
+        }
+        self.update_deadline(host);
+    }
+
+    /// Runs the once-per-second tick, which closes timed-out links, sends heartbeats and updates
+    /// the load.
+    pub fn heartbeat(&mut self, host: usize) {
+        let (now, time) = (self.now(host), self.time);
+        let Some(process) = self.process_mut(host) else { return };
+        let elapsed = time - std::mem::replace(&mut process.last_heartbeat, time);
+        let server = process.server.clone();
+        let now_ms = server.cluster.clock_us(now) / 1000;
+
+        let mut timed_out = Vec::new();
+        for peer in server.cluster.peers.all() {
+            if elapsed > PAUSE_THRESHOLD {
+                peer.last_received_ms.store(now_ms, Ordering::Relaxed);
+            } else if now_ms.saturating_sub(peer.last_received_ms.load(Ordering::Relaxed)) > LINK_TIMEOUT_MS {
+                timed_out.extend(process.links.get(&peer.link_id()).map(|(_, conn, side)| (*conn, *side)));
+            }
+        }
+        let draining = server.hub.is_draining() || process.leaving;
+        for (conn, side) in timed_out {
+            trace!(self, "{}: connection {conn} timed out", server.hub.name);
+            self.close_endpoint(conn, side);
+        }
+
+        let mut turn = TurnContext::new(now);
+        server.cluster.peers.send_heartbeat(&server.hub, server.cluster.clock_us(now), &mut turn);
+        self.finish_turn(host, turn);
+        let load = Load {
+            clients: server.hub.clients.count() as u32,
+            max_clients: 1000,
+            draining,
+            ..Load::default()
+        };
+        self.with_node(host, |node, now| {
+            node.set_load(now, load);
+            server.cluster.set_members(member_statuses(node, now));
+        });
+        self.schedule(host, SEC, Event::Heartbeat);
+    }
+
+    /// Suspends a process for `duration`, like SIGSTOP.
+    pub fn suspend(&mut self, host: usize, duration: Time) {
+        if let Some(process) = self.process_mut(host) {
+            process.suspended = true;
+            trace!(self, "{} is suspended for {} ms", self.hosts[host].name, duration / MS);
+            self.schedule(host, duration, Event::Resume);
+        }
+    }
+
+    /// Resumes a process, which handles its timers either before or after the buffered packets.
+    pub fn resume(&mut self, host: usize) {
+        let timers_first = self.rng.bool();
+        let Some(process) = self.process_mut(host).filter(|process| process.suspended) else { return };
+        process.suspended = false;
+        let (socket_buffer, deferred) = (std::mem::take(&mut process.socket_buffer), std::mem::take(&mut process.deferred));
+        for event in deferred {
+            self.schedule(host, 0, event);
+        }
+        trace!(self, "{} resumes", self.hosts[host].name);
+        if timers_first {
+            self.run_timers(host);
+        }
+        for (from, packet) in socket_buffer {
+            let to = self.hosts[host].addr;
+            self.deliver_packet(from, to, packet);
+        }
+    }
+
+    /// Kills a process. Its connections are closed, or go silent if `host_dies` is set.
+    pub fn kill(&mut self, host: usize, host_dies: bool) {
+        let Some(process) = self.hosts[host].process.take() else { return };
+        trace!(self, "{} is killed, host dies: {host_dies}", self.hosts[host].name);
+        self.hosts[host].is_up = !host_dies;
+        self.drop_connections(host, process.incarnation, host_dies);
+        for client_idx in process.clients.into_values() {
+            self.clients[client_idx].disconnected = true;
+        }
+    }
+
+    /// Starts a graceful shutdown.
+    pub fn drain(&mut self, host: usize) {
+        let now = self.now(host);
+        let Some(process) = self.process_mut(host).filter(|process| !process.leaving) else { return };
+        process.leaving = true;
+        let server = process.server.clone();
+        trace!(self, "{} drains", server.hub.name);
+        self.with_node(host, |node, now| node.set_load(now, Load { draining: true, ..Load::default() }));
+
+        let mut turn = TurnContext::new(now);
+        server.drain_clients(false, &mut turn);
+        self.finish_turn(host, turn);
+        let mut turn = TurnContext::new(now);
+        server.cluster.peers.send_leaving(&mut turn);
+        self.finish_turn(host, turn);
+
+        let links: Vec<Arc<Peer>> = self
+            .process(host)
+            .map_or(Vec::new(), |p| p.links.values().map(|(peer, ..)| peer.clone()).collect());
+        for peer in links {
+            if peer.outbox.close(false, |_| {}) == hubbub_hub::outbox::PushResult::Flush {
+                let remote: Arc<dyn Remote> = peer;
+                self.flush_peer(host, &remote);
+            }
+        }
+        self.schedule(host, 3 * SEC, Event::DrainTimeout);
+        self.finish_drain_if_unlinked(host);
+    }
+
+    pub fn finish_drain_if_unlinked(&mut self, host: usize) {
+        if self.process(host).is_some_and(|process| process.leaving && process.links.is_empty()) {
+            self.finish_drain(host);
+        }
+    }
+
+    /// Stops a draining server, once its links have closed or the drain has timed out.
+    pub fn finish_drain(&mut self, host: usize) {
+        self.with_node(host, |node, now| node.leave(now));
+        self.kill(host, false);
+    }
+
+    /// Returns `true` if the server on `host` considers the incarnation `id` alive or suspect.
+    pub fn considers_live(&self, host: usize, id: Uuid) -> bool {
+        let is_live = |state| matches!(state, State::Alive | State::Suspect);
+        self.process(host).is_some_and(|p| p.node.members().any(|m| m.member.id == id && is_live(m.state)))
+    }
+}

@@ -1,0 +1,249 @@
+//! A parsing fast path for repeated publishes.
+//!
+//! Consecutive publishes on a connection usually differ only in their payload and channel name.
+//! [`PublishPrefix`] caches the bytes before the payload, so that a unit with the same prefix needs
+//! no full parse.
+
+use super::scan::Scanner;
+use super::utf8::offset;
+use super::{Encoding, Payload};
+use crate::protocol::command::{Command, Op, Value};
+use std::ops::Range;
+
+/// The maximum length of a cached prefix, in bytes.
+const MAX_PREFIX_LEN: usize = 300;
+
+/// The cached bytes of a publish command, up to its payload.
+#[derive(Debug, Default)]
+pub struct PublishPrefix {
+    bytes: Vec<u8>,
+    /// The range of the channel name or idempotency key in `bytes`. Uses `u16` because every
+    /// connection has a prefix.
+    name: (u16, u16),
+}
+
+impl PublishPrefix {
+    /// Caches the prefix of `command` if it is a publish without options whose payload comes last.
+    /// Otherwise clears the cache.
+    pub fn update(&mut self, unit: &[u8], command: &Command<'_>) {
+        self.bytes.clear();
+        let [Some(channel), Some(data), None, None, None, _, None, ..] = command.values else { return };
+        if command.spec.op != Op::Publish || command.id.is_some() {
+            return;
+        }
+        // In JSON, the name is quoted and the payload is followed by a closing brace.
+        let (quotes, name) = match channel {
+            Value::Text(text) => (0, text),
+            Value::Json(raw) => (1, raw),
+        };
+        let (Value::Text(payload) | Value::Json(payload)) = data;
+        self.store(unit, quotes, name, payload);
+    }
+
+    /// Like [`Self::update`], for a publish with an idempotency key. The key is the variable part
+    /// instead of the channel name, so [`Self::match_any_name`] extracts the next key.
+    pub fn update_with_key(&mut self, unit: &[u8], command: &Command<'_>) {
+        self.bytes.clear();
+        let [Some(_), Some(Value::Json(data)), None, None, Some(Value::Json(key)), None, None, ..] =
+            command.values
+        else {
+            return;
+        };
+        if command.spec.op == Op::Publish && command.id.is_none() {
+            self.store(unit, 1, key, data);
+        }
+    }
+
+    fn store(&mut self, unit: &[u8], quotes: usize, name: &str, payload: &str) {
+        let (name, payload) = (range_in(unit, name), range_in(unit, payload));
+        // Later names are scanned up to the same delimiter, and scanning for a tab would run past a
+        // space.
+        let is_delimited = unit.get(name.end) != Some(&b'\t');
+        if is_delimited
+            && payload.start <= MAX_PREFIX_LEN
+            && name.end <= payload.start
+            && payload.end + quotes == unit.len()
+        {
+            self.bytes.extend_from_slice(&unit[..payload.start]);
+            // Both offsets are at most `MAX_PREFIX_LEN`.
+            self.name = ((name.start + quotes) as u16, (name.end - quotes) as u16);
+        }
+    }
+
+    /// Clears the cached prefix.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+    }
+
+    /// Replaces the channel name in the cached prefix.
+    pub fn set_name(&mut self, name: &str) {
+        let (start, end) = (usize::from(self.name.0), usize::from(self.name.1));
+        match u16::try_from(start + name.len()) {
+            Ok(new_end) => {
+                self.bytes.splice(start..end, name.bytes());
+                self.name.1 = new_end;
+            }
+            Err(_) => self.clear(),
+        }
+    }
+
+    /// Returns the payload if `unit` starts with the cached prefix. On `None`, the caller must
+    /// parse the whole unit.
+    #[inline]
+    pub fn match_exact<'a>(&self, encoding: Encoding, unit: &'a str) -> Option<Payload<'a>> {
+        if self.bytes.is_empty() {
+            return None;
+        }
+        parse_payload(encoding, strip_prefix(unit, &self.bytes)?)
+    }
+
+    /// Matches a unit whose prefix differs only in the name. Returns the payload and the result of
+    /// `lookup` for that name.
+    ///
+    /// The name is neither unescaped nor validated, so `lookup` must accept only exact, valid
+    /// names.
+    #[inline]
+    pub fn match_any_name<'a, T>(
+        &self,
+        encoding: Encoding,
+        unit: &'a str,
+        lookup: impl FnOnce(&'a str) -> Option<T>,
+    ) -> Option<(Payload<'a>, T)> {
+        if self.bytes.is_empty() {
+            return None;
+        }
+        let (start, end) = (usize::from(self.name.0), usize::from(self.name.1));
+        let (before, after) = (&self.bytes[..start], &self.bytes[end..]);
+        let rest = strip_prefix(unit, before)?;
+        let end = memchr::memchr(*after.first()?, rest.as_bytes())?;
+        let (name, rest) = (rest.get(..end)?, rest.get(end + after.len()..)?);
+        if !unit.as_bytes()[before.len() + end..].starts_with(after) {
+        return None;
+        }
+        let found = lookup(name)?;
+        Some((parse_payload(encoding, rest)?, found))
+    }
+}
+
+/// Returns the range of `text`, which must be a slice of `unit`.
+fn range_in(unit: &[u8], text: &str) -> Range<usize> {
+    let start = offset(unit, text.as_bytes());
+    start..start.saturating_add(text.len())
+}
+
+#[inline]
+fn strip_prefix<'a>(unit: &'a str, prefix: &[u8]) -> Option<&'a str> {
+    unit.get(prefix.len()..).filter(|_| unit.as_bytes().starts_with(prefix))
+}
+
+#[inline]
+fn parse_payload(encoding: Encoding, rest: &str) -> Option<Payload<'_>> {
+    match encoding {
+        Encoding::Text if rest.is_empty() => None,
+        Encoding::Text => Some(Payload::Text(rest)),
+        Encoding::Json | Encoding::Frame => Scanner::new(rest).last_member().ok().map(Payload::Json),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::names::validate_channel_name;
+    use proptest::prelude::*;
+
+    /// Returns whether the prefix of `first` matches `second` exactly, and with any channel name.
+    /// Asserts that the full parser agrees with each match.
+    fn fast_path_matches(encoding: Encoding, first: &str, second: &str) -> (bool, bool) {
+        let mut prefix = PublishPrefix::default();
+        let Some(Ok(command)) = encoding.parse(first.as_bytes()) else { return (false, false) };
+        prefix.update(first.as_bytes(), &command);
+        let same = prefix.match_exact(encoding, second);
+        if let Some(payload) = same {
+            let name = command.text("channel").expect("a text").expect("an argument");
+            assert_parser_agrees(encoding, second, &name, payload);
+        }
+        // Reject invalid names, as a lookup of existing channels would.
+        let lookup = |name| validate_channel_name(name).is_ok().then_some(name);
+        let any = prefix.match_any_name(encoding, second, lookup);
+        if let Some((payload, name)) = any {
+            assert_parser_agrees(encoding, second, name, payload);
+            prefix.set_name(name);
+            assert_eq!(prefix.match_exact(encoding, second), Some(payload));
+        }
+        (same.is_some(), any.is_some())
+    }
+
+    fn assert_parser_agrees(encoding: Encoding, unit: &str, name: &str, payload: Payload<'_>) {
+        let Some(Ok(full)) = encoding.parse(unit.as_bytes()) else { panic!("{unit:?} is not a command") };
+        let data = match payload {
+            Payload::Text(text) => Value::Text(text),
+            Payload::Json(raw) => Value::Json(raw),
+            Payload::Bytes(_) => unreachable!("the native encodings carry text"),
+        };
+        assert_eq!((full.spec.op, full.id), (Op::Publish, None));
+        assert_eq!(full.text("channel").expect("a text").as_deref(), Some(name));
+        assert_eq!(full.values[1], Some(data));
+        assert!(full.values[2..].iter().all(Option::is_none));
+    }
+
+    #[test]
+    fn repeated_publish_matches_cached_prefix() {
+        let json =
+            |channel: &str, data: &str| format!(r#"{{"op":"publish","channel":"{channel}","data":{data}}}"#);
+        let (same, other, neither) = ((true, true), (false, true), (false, false));
+        assert_eq!(fast_path_matches(Encoding::Text, "publish ops one", "publish ops  two"), same);
+        assert_eq!(fast_path_matches(Encoding::Text, "publish ops one", "publish op two"), other);
+        for encoding in [Encoding::Json, Encoding::Frame] {
+            let fast_path_matches = |second: &str| fast_path_matches(encoding, &json("a", "1"), second);
+            assert_eq!(fast_path_matches(&json("a", r#"{"x":[1,2]}"#)), same);
+            assert_eq!(fast_path_matches(&json("b.c", r#""a\"}""#)), other);
+            for data in [r#"1,"id":2"#, "[1"] {
+                assert_eq!((fast_path_matches(&json("a", data)), fast_path_matches(&json("b", data))), (neither, neither));
+            }
+            assert_eq!(fast_path_matches(&json(r#"a\","data":"b"#, "1")), neither);
+        }
+        for second in ["publish ops", "publish ops ", "publish  ops two", "publish", "ping"] {
+            assert_eq!(fast_path_matches(Encoding::Text, "publish ops one", second), neither);
+        }
+        let misleading = r#"{"op":"publish","data":1,"channel":"a","x":1}"#;
+        assert_eq!(fast_path_matches(Encoding::Json, misleading, misleading), neither);
+    }
+
+    #[test]
+    fn keyed_prefix_extracts_next_idempotency_key() {
+        let line = |key: &str, data: &str| {
+            format!(r#"{{"op":"publish","channel":"a","once":"{key}","data":{data}}}"#)
+        };
+        let mut prefix = PublishPrefix::default();
+        let first = line("k-1", "1");
+        let Some(Ok(command)) = Encoding::Json.parse(first.as_bytes()) else { panic!("a command") };
+        prefix.update(first.as_bytes(), &command);
+        assert_eq!(prefix.match_exact(Encoding::Json, &first), None, "a keyed publish must not match exactly");
+        prefix.update_with_key(first.as_bytes(), &command);
+        let next = |line: &str| {
+            let found = prefix.match_any_name(Encoding::Json, line, |key| Some(key.to_owned()));
+            found.map(|(payload, key)| (payload.to_str().into_owned(), key))
+        };
+        assert_eq!(next(&line("k-2", "[2]")), Some(("[2]".to_owned(), "k-2".to_owned())));
+        assert_eq!(next(&line("k-2", r#"2,"repeat":true"#)), None);
+        assert_eq!(next(&line("k-2", "2").replace("\"a\"", "\"b\"")), None);
+    }
+
+    proptest! {
+        #[test]
+        fn fast_path_agrees_with_parser(
+            start in r#"(publish|pub|/PUB|ping)[ \t]{1,2}"#,
+            names in prop::array::uniform2("[#a-c]{1,2}[ \t]{0,2}"),
+            tails in prop::array::uniform2("[ a-c]{0,4}"),
+            keys in r#"\{"op":"(publish|ping)",("id":1,)?"channel":""#,
+            json_names in prop::array::uniform2(r##"[a\\"#]{1,2}"##),
+            more in r#"",("x":1,)?"#,
+            values in prop::array::uniform2(r#"("data":)?(1|"a"|\[1|\{"a":1\}|"\\""),?("reply":"r")?\}? ?"#),
+        ) {
+            let text = |n: usize| format!("{start}{}{}", names[n], tails[n]);
+            let json = |n: usize| format!("{keys}{}{more}{}", json_names[n], values[n]);
+            fast_path_matches(Encoding::Text, &text(0), &text(1));
+            fast_path_matches(Encoding::Json, &json(0), &json(1));
+        }
+    }
+}

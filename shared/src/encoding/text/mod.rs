@@ -1,0 +1,626 @@
+//! The text encoding, for interactive use and simple scripts.
+//!
+//! Every reply ends with a line that starts with `ok` or `error`. List rows precede that line,
+//! indented by two spaces. The prefix of a line identifies its kind, so client-supplied text is
+//! always escaped and never starts a line.
+
+use super::escape::{is_printable_ascii, push_escaped};
+use super::{json, DirectRef, MessageRef, Payload};
+use crate::protocol::command::{Command, ArgKind, Op, Encodings, Value, CommandSpec, MAX_ARGS};
+use crate::message::headers::Headers;
+use crate::names::quote;
+use crate::message::notification::Notification;
+use crate::protocol::error::{Code, ProtocolError};
+use crate::protocol::reply::{AccessReply, ClientInfo, GroupInfo, CommandHelp, Reply};
+use std::borrow::Cow;
+use std::fmt::Write as _;
+
+/// Parses a non-blank command line, without its terminator.
+#[inline]
+pub fn parse(line: &str) -> Result<Command<'_>, ProtocolError> {
+    let (spec, spelling, mut rest) = split_command(line);
+    let spec = spec.ok_or_else(|| CommandSpec::unknown_command_error(spelling))?;
+    if spec.encodings == Encodings::JsonOnly {
+        let message = format!("{} is available only in JSON and frames; text clients use name NEW", spec.name);
+        return Err(ProtocolError::new(Code::BadCommand, message));
+    }
+
+    let mut values = [None; MAX_ARGS];
+    rest = take_flags(spec, rest, &mut values);
+    for (n, arg) in spec.args.iter().enumerate() {
+        let value = match arg.kind {
+            ArgKind::JsonOnly => continue,
+            // Flags may also appear between positional arguments.
+            ArgKind::Flag => {
+                rest = take_leading_flags(spec, rest, &mut values);
+                continue;
+            }
+            ArgKind::Word => {
+                let (word, after) = split_argument(rest);
+                rest = after;
+                word
+            }
+            ArgKind::Choice(choices) => {
+                let (word, after) = split_word(rest);
+                if !arg.required && !choices.iter().any(|c| c.eq_ignore_ascii_case(word)) {
+                    continue;
+                }
+                rest = after;
+                word
+            }
+            ArgKind::Words | ArgKind::RestOfLine | ArgKind::Data => std::mem::take(&mut rest),
+        };
+        values[n] = Some(value).filter(|t| !t.is_empty()).map(Value::Text);
+        if arg.required && values[n].is_none() {
+            let message = format!("{} requires {}; usage: {}", spec.name, arg.name, spec.usage_line());
+            return Err(ProtocolError::bad_argument(message));
+        }
+    }
+
+    if !rest.is_empty() && !rest.trim_end().is_empty() {
+        let message = format!("unexpected argument {} for {}; usage: {}", quote(rest), spec.name, spec.usage_line());
+        return Err(ProtocolError::bad_argument(message));
+    }
+
+    let command = Command { spec, id: None, values };
+    if spelling.len() > spec.name.len() {
+        command.check_alias(spelling)?;
+    }
+    Ok(command)
+}
+
+/// Splits a line into its command (if known), the command name as typed without a leading slash,
+/// and the arguments.
+///
+/// A two-word alias takes precedence: `list clients` is not `list` with a pattern.
+#[inline]
+pub fn split_command(line: &str) -> (Option<&'static CommandSpec>, &str, &str) {
+    let (word, rest) = split_word(line);
+    let word = word.strip_prefix('/').unwrap_or(word);
+    let spec = CommandSpec::find(word);
+    // `list` is the only command name that also starts a two-word alias.
+    if spec.is_none_or(|spec| spec.op == Op::Channels) {
+        let (second, after) = split_word(rest);
+        if let Some(spec) = CommandSpec::find_two_word_alias(word, second) {
+            let spelling = line[..line.len() - after.len()].trim().trim_start_matches('/');
+            return (Some(spec), spelling, if after.trim().is_empty() { "" } else { after });
+        }
+    }
+    (spec, word, rest)
+}
+
+/// Splits off the first word and one following space or tab. Further whitespace is preserved,
+/// because it may belong to a payload.
+#[inline]
+fn split_word(text: &str) -> (&str, &str) {
+    let bytes = text.as_bytes();
+    let Some(start) = bytes.iter().position(|b| !matches!(b, b' ' | b'\t')) else { return ("", "") };
+    match memchr::memchr2(b' ', b'\t', &bytes[start..]) {
+        Some(length) => (&text[start..start + length], &text[start + length + 1..]),
+        None => (&text[start..], ""),
+    }
+}
+
+/// Like [`split_word`], but a word in double quotes may contain spaces, and is returned without the quotes.
+#[inline]
+fn split_argument(text: &str) -> (&str, &str) {
+    let (word, rest) = split_word(text);
+    if !word.starts_with('"') {
+        return (word, rest);
+    }
+    let unquoted = text.trim_start_matches([' ', '\t'])[1..].split_once('"').and_then(|(inner, after)| {
+        let after = if after.is_empty() { after } else { after.strip_prefix([' ', '\t'])? };
+        (!inner.is_empty()).then_some((inner, after))
+    });
+    unquoted.unwrap_or((word, rest))
+}
+
+/// Splits `text` into words. A word in double quotes may contain spaces.
+pub fn split_arguments(mut text: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let word;
+        (word, text) = split_argument(text);
+        Some(word).filter(|word| !word.is_empty())
+    })
+}
+
+/// Wraps `name` in double quotes if it contains a space, for use as a command argument.
+#[inline]
+pub fn quoted(name: &str) -> Cow<'_, str> {
+    if name.as_bytes().contains(&b' ') {
+        format!("\"{name}\"").into()
+    } else {
+        name.into()
+    }
+}
+
+/// Joins names with spaces, applying [`quoted`] to each.
+pub fn quoted_list(names: &[impl AsRef<str>]) -> String {
+    names.iter().map(|name| quoted(name.as_ref())).collect::<Vec<_>>().join(" ")
+}
+
+/// Moves leading and trailing `name=VALUE` flags into `values` and returns the remaining text.
+///
+/// Trailing flags are not recognized if an argument consumes the rest of the line.
+fn take_flags<'a>(
+    spec: &'static CommandSpec,
+    mut rest: &'a str,
+    values: &mut [Option<Value<'a>>; MAX_ARGS],
+) -> &'a str {
+    if !spec.has_flags {
+        return rest;
+    }
+    rest = take_leading_flags(spec, rest, values);
+    if spec.args.iter().any(|a| matches!(a.kind, ArgKind::RestOfLine | ArgKind::Data)) {
+        return rest;
+    }
+    loop {
+        let trimmed = rest.trim_end();
+        let opening_quote = trimmed.strip_suffix('"').and_then(|inner| inner.rfind('"'));
+        let start =
+            trimmed[..opening_quote.unwrap_or(trimmed.len())].rfind([' ', '\t']).map_or(0, |at| at + 1);
+        let Some((index, value, "")) = split_flag(spec, &trimmed[start..]) else { return rest };
+        values[index] = Some(Value::Text(value));
+        rest = &trimmed[..start];
+    }
+}
+
+/// Moves leading `name=VALUE` flags into `values` and returns the remaining text.
+fn take_leading_flags<'a>(
+    spec: &'static CommandSpec,
+    mut rest: &'a str,
+    values: &mut [Option<Value<'a>>; MAX_ARGS],
+) -> &'a str {
+    while let Some((index, value, after)) = split_flag(spec, rest) {
+        values[index] = Some(Value::Text(value));
+        rest = after;
+    }
+    rest
+}
+
+/// If `text` starts with `name=VALUE` or `name="VALUE"`, returns the index of that argument, its value, and the rest.
+fn split_flag<'a>(spec: &'static CommandSpec, text: &'a str) -> Option<(usize, &'a str, &'a str)> {
+    let (word, rest) = split_word(text);
+    let (name, value) = word.split_once('=')?;
+    let index = spec.args.iter().position(|a| a.kind == ArgKind::Flag && a.name == name)?;
+    let (value, rest) =
+        if value.starts_with('"') { split_argument(text.split_once('=')?.1) } else { (value, rest) };
+    Some((index, value, rest))
+}
+
+/// Appends a payload, escaped to fit on one line. JSON strings are unquoted, and other JSON values
+/// are compacted.
+pub fn push_payload(payload: Payload<'_>, out: &mut Vec<u8>) {
+    match payload {
+        Payload::Text(text) => push_escaped(text, out),
+        Payload::Bytes(_) => push_escaped(&payload.to_str(), out),
+        Payload::Json(raw) => match json::parse_string(raw) {
+            Some(text) => push_escaped(&text, out),
+            None => push_escaped(&json::compact(raw), out),
+        },
+    }
+}
+
+/// Returns the output of [`push_payload`] if it is a slice of the payload.
+pub fn verbatim(payload: Payload<'_>) -> Option<&str> {
+    let rendered = match payload {
+        Payload::Text(text) => Cow::Borrowed(text),
+        Payload::Bytes(_) => return None,
+        Payload::Json(raw) => json::parse_string(raw).unwrap_or_else(|| json::compact(raw)),
+    };
+    match rendered {
+        Cow::Borrowed(text) if is_printable_ascii(text.as_bytes()) => Some(text),
+        _ => None,
+    }
+}
+
+/// Appends a channel message.
+pub fn push_message(message: &MessageRef<'_>, out: &mut Vec<u8>) {
+    push_before_payload(message, out);
+    push_payload(message.payload, out);
+    out.push(b'\n');
+}
+
+/// Appends a job, including the delivery id to pass to `ack`.
+pub fn push_job(message: &MessageRef<'_>, delivery: &str, attempt: u32, out: &mut Vec<u8>) {
+    let attempt = if attempt > 1 { format!(" attempt {attempt}") } else { String::new() };
+    out.extend_from_slice(
+        format!("[{} {delivery}{attempt}] {}: ", quoted(message.channel), message.from).as_bytes(),
+    );
+    push_title(message.headers, out);
+    push_payload(message.payload, out);
+    out.push(b'\n');
+}
+
+/// Writes the part of [`push_message`] before the payload.
+pub(super) fn push_before_payload(message: &MessageRef<'_>, out: &mut Vec<u8>) {
+    out.push(b'[');
+    out.extend_from_slice(quoted(message.channel).as_bytes());
+    out.extend_from_slice(b"] ");
+    out.extend_from_slice(message.from.as_bytes());
+    out.extend_from_slice(b": ");
+    push_title(message.headers, out);
+}
+
+/// Appends a message's title and attachment URL, if present.
+#[inline]
+pub fn push_title(headers: Option<&str>, out: &mut Vec<u8>) {
+    if let Some(headers) = headers {
+        push_from_headers(headers, out);
+    }
+}
+
+#[cold] // most messages have no headers
+fn push_from_headers(headers: &str, out: &mut Vec<u8>) {
+    let headers = Headers::trusted(Some(headers));
+    let notification = Notification::from_headers(&headers);
+    if let Some(title) = notification.title {
+        push_escaped(&title, out);
+        out.extend_from_slice(b": ");
+    }
+    if let Some(file) = notification.attachment {
+        push_escaped(&file.url, out);
+        out.push(b' ');
+    }
+}
+
+/// Appends a direct message.
+pub fn push_direct(direct: &DirectRef<'_>, out: &mut Vec<u8>) {
+    out.push(b'<');
+    out.extend_from_slice(direct.from.as_bytes());
+    out.extend_from_slice(b"> ");
+    push_payload(direct.payload, out);
+    out.push(b'\n');
+}
+
+/// Appends a request to a service provider.
+///
+/// Its prefix differs from that of a direct message, so that clients cannot forge requests.
+pub fn push_request(request_id: &str, service: &str, from: &str, payload: Payload<'_>, out: &mut Vec<u8>) {
+    let service = quoted(service);
+    out.extend_from_slice(format!("request {request_id} {service} {from}: ").as_bytes());
+    push_payload(payload, out);
+    out.push(b'\n');
+}
+
+/// Appends a notice. A notice that starts with `closing: ` gets an extra prefix, so that it cannot
+/// be mistaken for a `closing` event.
+pub fn push_notice(message: &str, out: &mut Vec<u8>) {
+    let prefix: &[u8] = if message.starts_with("closing: ") { b"* notice: " } else { b"* " };
+    out.extend_from_slice(prefix);
+    push_escaped(message, out);
+    out.push(b'\n');
+}
+
+/// Appends a `closing` event.
+pub fn push_closing(error: &ProtocolError, out: &mut Vec<u8>) {
+    out.extend_from_slice(b"* closing: ");
+    push_escaped(&error.to_string(), out);
+    out.push(b'\n');
+}
+
+/// Appends the reply to a publish.
+pub fn push_published(channel: &str, subscribers: u64, out: &mut Vec<u8>) {
+    out.extend_from_slice(b"ok published ");
+    out.extend_from_slice(channel.as_bytes());
+    out.extend_from_slice(b" to ");
+    out.extend_from_slice(itoa::Buffer::new().format(subscribers).as_bytes());
+    out.push(b'\n');
+}
+
+/// Appends a service's response.
+pub fn push_response(service: &str, response: Payload<'_>, out: &mut Vec<u8>) {
+    out.extend_from_slice(b"ok ");
+    out.extend_from_slice(service.as_bytes());
+    out.extend_from_slice(b": ");
+    push_payload(response, out);
+    out.push(b'\n');
+}
+
+/// Appends an error reply.
+pub fn push_error(error: &ProtocolError, out: &mut Vec<u8>) {
+    out.extend_from_slice(b"error ");
+    push_escaped(&error.to_string(), out);
+    out.push(b'\n');
+}
+
+/// Appends a successful reply: any rows, followed by the `ok` line.
+pub fn push_ok(reply: &Reply, out: &mut Vec<u8>) {
+    if let Reply::Request(response) = reply {
+        return push_response(&response.service, Payload::Json(response.data.get()), out);
+    }
+
+    let mut rows = RowWriter { out };
+    let summary = match reply {
+        Reply::Help(help) => {
+            match help.commands.as_slice() {
+                [command] => rows.help_details(command),
+                commands => {
+                for command in commands {
+                rows.help_row(command);
+                }
+                }
+            }
+            pluralize(help.commands.len(), "command")
+        }
+        Reply::Hello(hello) => format!("hello {}", hello.name),
+        Reply::Name(name) => format!("name {}", name.name),
+        Reply::Whoami(info) => {
+            rows.client_details(info);
+            info.name.clone()
+        }
+        Reply::Ip(ip) => {
+            rows.row(&format!("ip: {}", ip.ip));
+            "ip".into()
+        }
+        Reply::Connected(connected) => {
+            rows.row(&format!("connected_at: {} ({:.1} s)", connected.connected_at, connected.duration_s));
+            "connected".into()
+        }
+        Reply::Clients(list) => {
+            for info in &list.clients {
+                rows.client_row(info);
+            }
+            note_omissions(pluralize(list.clients.len(), "client"), list.truncated, &list.missing)
+        }
+        Reply::Servers(list) => {
+            for server in &list.servers {
+                rows.row(&format!(
+                    "{} {} pid={} clients={} channels={} load={:.2} addr={} uptime={:.0}s{}",
+                    server.name,
+                    server.state,
+                    server.pid,
+                    server.clients,
+                    server.channels,
+                    server.load,
+                    server.client_addr,
+                    server.uptime_s,
+                    if server.is_self { " (this one)" } else { "" }
+                ));
+            }
+            let store = list.store.as_ref().map(|store| format!("; {}", store.about));
+            pluralize(list.servers.len(), "server") + &store.unwrap_or_default()
+        }
+        Reply::Channels(list) => {
+            for channel in &list.channels {
+                let topic = if channel.topic.is_empty() { String::new() } else { format!(" — {}", channel.topic) };
+                let counts = format!("subscribers={} messages={}", channel.subscribers, channel.messages);
+                let durable = if channel.durable { " durable" } else { "" };
+                rows.row(&format!("{} {counts} retention={}{durable}{topic}", channel.name, channel.retention));
+            }
+            note_omissions(pluralize(list.channels.len(), "channel"), list.truncated, &list.missing)
+        }
+        Reply::Topic(topic) if topic.topic.is_empty() => format!("{} has no topic", topic.channel),
+        Reply::Topic(topic) => {
+            let by = topic.set_by.as_deref().map(|by| format!(" (set by {by})")).unwrap_or_default();
+            format!("topic of {}: {}{by}", topic.channel, topic.topic)
+        }
+        Reply::Subscribed(subscribed) => format!("{} {}", subscribed.summary, quoted_list(&subscribed.channels)),
+        Reply::Published(published) => format!("published to {}", published.subscribers),
+        Reply::Msg(msg) if msg.delivered_to.is_empty() => format!("{} is away and will get it later", msg.to),
+        Reply::Msg(msg) => format!("sent to {}", msg.to),
+        Reply::History(history) => {
+            for message in &history.messages {
+                let mut line = Vec::new();
+                push_title(message.headers.as_json(), &mut line);
+                push_payload(Payload::Json(message.data.get()), &mut line);
+                let text = String::from_utf8_lossy(&line);
+                rows.row(&format!("{} [{}] {}: {text}", message.at, message.channel, message.from));
+            }
+            note_omissions(pluralize(history.messages.len(), "message"), history.truncated, &history.missing)
+        }
+        Reply::Retry(retry) => format!("retried {}", pluralize(retry.retried as usize, "dead letter")),
+        Reply::Import(import) => format!("imported {}", pluralize(import.added as usize, "message")),
+        Reply::Schedule(schedule) => {
+            let warning = if schedule.in_memory { "; a restart of this server forgets it" } else { "" };
+            format!("scheduled {} for {}{warning}", schedule.id, schedule.at)
+        }
+        Reply::Schedules(list) => {
+            for schedule in &list.schedules {
+                let mut line = Vec::new();
+                push_title(schedule.headers.as_json(), &mut line);
+                push_payload(Payload::Json(schedule.data.get()), &mut line);
+                let text = String::from_utf8_lossy(&line);
+                let key = schedule.key.as_ref().map_or(String::new(), |key| format!(" key={key}"));
+                rows.row(&format!("{} {}{key} [{}] {}: {text}", schedule.id, schedule.at, schedule.channel, schedule.from));
+            }
+            note_omissions(pluralize(list.schedules.len(), "schedule"), list.truncated, &list.missing)
+        }
+        Reply::Retained(list) => {
+            for retained in &list.retained {
+                let expiry = retained.expires_at.as_ref().map_or(String::new(), |at| format!(", expires {at}"));
+                rows.row(&format!("{} [{}] {}{expiry}", retained.at, retained.channel, pluralize(retained.bytes as usize, "byte")));
+            }
+            note_omissions(pluralize(list.retained.len(), "retained message"), list.truncated, &[])
+        }
+        Reply::Sessions(list) => {
+            for session in &list.sessions {
+                let state =
+                    session.expires_at.as_ref().map_or("connected".to_owned(), |at| format!("expires {at}"));
+                let subscriptions = pluralize(session.subscriptions as usize, "subscription");
+                rows.row(&format!(
+                    "{} {} {:?}: {subscriptions}, {} queued, {state}",
+                    session.id, session.name, session.client_id, session.queued
+                ));
+            }
+            note_omissions(pluralize(list.sessions.len(), "session"), list.truncated, &[])
+        }
+        Reply::Request(_) => String::new(), // handled above
+        Reply::Services(list) => {
+            for service in &list.services {
+                let about = if service.about.is_empty() { String::new() } else { format!(" — {}", service.about) };
+                rows.row(&format!(
+                    "{} providers={} requests={} errors={} p50={}us p99={}us{about}",
+                    service.name, service.providers, service.requests, service.errors, service.p50_us, service.p99_us
+                ));
+            }
+            note_omissions(pluralize(list.services.len(), "service"), list.truncated, &list.missing)
+        }
+        Reply::Groups(list) => {
+            for GroupInfo { group, channel, members, waiting, in_flight } in &list.groups {
+                rows.row(&format!(
+                    "{group} channel={channel} members={members} waiting={waiting} in_flight={in_flight}"
+                ));
+            }
+            note_omissions(pluralize(list.groups.len(), "group"), false, &list.missing)
+        }
+        Reply::Access(list) => {
+            rows.access(list);
+            pluralize(list.accounts.len(), "account")
+        }
+        Reply::Decision(decision) => format!("{}: {}", if decision.allowed { "allowed" } else { "not allowed" }, decision.why),
+        Reply::Token(token) => format!("token {} of {}: {}", token.id, token.account, token.token),
+        Reply::Text(reply) => reply.text.clone(),
+        Reply::Pong(_) => "pong".into(),
+        Reply::Stats(stats) => {
+            if let Ok(serde_json::Value::Object(map)) = serde_json::to_value(stats) {
+                for (key, value) in map {
+                    rows.row(&format!(
+                        "{key}: {}",
+                        value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+                    ));
+                }
+            }
+            "stats".into()
+        }
+        Reply::Done(done) => done.summary.clone(),
+    };
+
+    out.extend_from_slice(b"ok");
+    if !summary.is_empty() {
+        out.push(b' ');
+        push_escaped(&summary, out);
+    }
+    out.push(b'\n');
+}
+
+fn pluralize(n: usize, noun: &str) -> String {
+    format!("{n} {noun}{}", if n == 1 { "" } else { "s" })
+}
+
+fn note_omissions(mut summary: String, truncated: bool, missing: &[String]) -> String {
+    if truncated {
+        summary.push_str(", and more that were left out; a PATTERN narrows the list");
+    }
+    if !missing.is_empty() {
+        summary.push_str(&format!("; no answer from {}", missing.join(", ")));
+    }
+    summary
+}
+
+/// Wraps `text` at word boundaries into lines of at most `width` characters. Longer words are not
+/// split.
+pub fn wrap_words(text: &str, width: usize) -> Vec<&str> {
+    let mut lines = Vec::new();
+    let (mut start, mut end, mut used) = (0, 0, 0);
+    for word in text.split_inclusive(' ') {
+        let length = word.trim_end().chars().count();
+        if used > 0 && used + length > width {
+            lines.push(text[start..end].trim_end());
+            (start, used) = (end, 0);
+        }
+        used += word.chars().count();
+        end += word.len();
+    }
+    lines.push(text[start..].trim_end());
+    lines
+}
+
+/// Writes the indented rows that precede an `ok` line.
+struct RowWriter<'a> {
+    out: &'a mut Vec<u8>,
+}
+
+impl RowWriter<'_> {
+    fn access(&mut self, list: &AccessReply) {
+        for account in &list.accounts {
+            let password = if account.password { "" } else { " (no password)" };
+            self.row(&format!("account {} {}{password}", account.name, account.role));
+        }
+        for token in &list.tokens {
+            let can = token.can.iter().flatten().map(|rule| format!(" can={rule}")).collect::<String>();
+            let time =
+                |label, at: &Option<String>| at.as_ref().map(|at| format!(" {label}={at}")).unwrap_or_default();
+            let times = time("expires", &token.expires_at) + &time("used", &token.used_at);
+            self.row(&format!("token {} {}{can}{times} {}", token.id, token.account, token.label));
+        }
+        for rule in &list.rules {
+            self.row(&format!("rule {} {} {}", rule.who, rule.subject, rule.access));
+        }
+        for ban in &list.bans {
+            let until = ban.until.as_ref().map(|until| format!(" until={until}")).unwrap_or_default();
+            self.row(&format!("ban {}{until} {}", ban.whom, ban.reason));
+        }
+    }
+
+    fn row(&mut self, text: &str) {
+        self.out.extend_from_slice(b"  ");
+        push_escaped(text, self.out);
+        self.out.push(b'\n');
+    }
+
+    /// Writes a command's usage and description side by side, within 80 columns. If the usage is
+    /// too long, the description starts on the next line.
+    fn help_row(&mut self, help: &CommandHelp) {
+        const USAGE_WIDTH: usize = 26;
+        const ABOUT_WIDTH: usize = 78 - USAGE_WIDTH - 1;
+        let mut usage = format!("{} {}", help.name, help.usage);
+        usage.truncate(usage.trim_end().len());
+        if usage.chars().count() > USAGE_WIDTH {
+            self.row(&std::mem::take(&mut usage));
+        }
+        for line in wrap_words(&help.about, ABOUT_WIDTH) {
+            self.row(&format!("{:<USAGE_WIDTH$} {line}", std::mem::take(&mut usage)));
+        }
+        let two_word_aliases: Vec<_> = help.aliases.iter().map(String::as_str).filter(|a| a.contains(' ')).collect();
+        if !two_word_aliases.is_empty() {
+            self.row(&format!("{:USAGE_WIDTH$} also: {}", "", two_word_aliases.join(", ")));
+        }
+    }
+
+    fn help_details(&mut self, help: &CommandHelp) {
+        self.row(format!("{} {}", help.name, help.usage).trim_end());
+        for line in wrap_words(&help.about, 78) {
+            self.row(line);
+        }
+        if !help.aliases.is_empty() {
+            self.row(&format!("also: {}", help.aliases.join(", ")));
+        }
+    }
+
+    fn client_details(&mut self, info: &ClientInfo) {
+        self.row(&format!("client_id: {}", info.client_id));
+        self.row(&format!("name: {}", info.name));
+        if let Some(account) = &info.account {
+            self.row(&format!("account: {account}"));
+        }
+        self.row(&format!("ip: {}", info.ip));
+        self.row(&format!("port: {}", info.port));
+        self.row(&format!("connected_at: {} ({:.1} s)", info.connected_at, info.duration_s));
+        if let Some(connections) = info.connections {
+            self.row(&format!("connections: {connections}, this is the latest"));
+        }
+        self.row(&format!("server: {}", info.server));
+        self.row(&format!("encoding: {}", info.encoding));
+        self.row(&format!("channels: {}", quoted_list(&info.channels)));
+        self.row(&format!("welcome: {}", info.welcome.as_deref().unwrap_or_default()));
+    }
+
+    fn client_row(&mut self, info: &ClientInfo) {
+        let ClientInfo { name, ip, port, encoding, duration_s, server, .. } = info;
+        let mut line = format!("{name} {ip}:{port} {encoding} {duration_s:.1}s server={server}");
+        if !info.channels.is_empty() {
+            let _ = write!(line, " channels={}", info.channels.join(","));
+        }
+        if let Some(reason) = &info.reason {
+            let _ = write!(line, " closed={reason}");
+        }
+        if let (Some(messages_in), Some(messages_out)) = (info.messages_in, info.messages_out) {
+            let _ = write!(line, " in={messages_in} out={messages_out}");
+        }
+        self.row(&line);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,178 @@
+//! Message ids: 12 base-62 characters that are unique across servers and sort approximately by
+//! time.
+//!
+//! An id combines a hybrid logical clock (HLC) value, made of milliseconds and a counter, with the
+//! number of the server that accepted the message. The clock is monotonic and follows the fastest
+//! server, so use a message's timestamp to compute its age.
+
+use crate::protocol::error::ProtocolError;
+use serde::{de, Deserialize, Deserializer, Serialize, Serializer};
+use std::fmt;
+use std::str::FromStr;
+
+/// Base-62 digits in ASCII order, so that ids sort lexicographically.
+const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
+/// The length of an id in characters.
+pub const LENGTH: usize = 12;
+/// The number of digits for the Unix time in milliseconds, which lasts until the year 2081.
+const TIME_LENGTH: usize = 7;
+const MAX_MS: u64 = 62u64.pow(TIME_LENGTH as u32);
+/// The width of the counter within a millisecond. On overflow, it carries into the next
+/// millisecond.
+const COUNTER_BITS: u32 = 13;
+
+/// A message id: 12 letters and digits. Ids sort by time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(with = "String"))]
+pub struct MessageId {
+    /// The hybrid logical clock value: milliseconds and a counter. Strictly increasing on each
+    /// server.
+    pub hlc: u64,
+    /// The number of the server that accepted the message.
+    pub server: u16,
+}
+
+impl MessageId {
+    /// The server number reserved for durable messages, whose ids are assigned by the database.
+    pub const DURABLE: u16 = 0;
+
+    /// Returns the id of the durable message at `position`.
+    pub const fn durable(position: u64) -> MessageId {
+        MessageId { hlc: position, server: MessageId::DURABLE }
+    }
+
+    /// Returns the position of a durable message, or `None` if the message is not durable.
+    /// Positions increase in commit order across all channels.
+    #[inline]
+    pub fn position(self) -> Option<u64> {
+        (self.server == MessageId::DURABLE).then_some(self.hlc)
+    }
+
+    /// Returns the first clock value of the given Unix millisecond, clamped to the representable
+    /// range.
+    pub const fn hlc_at(unix_ms: i64) -> u64 {
+        let ms = if unix_ms < 0 { 0 } else { unix_ms as u64 };
+        (if ms < MAX_MS { ms } else { MAX_MS - 1 }) << COUNTER_BITS
+    }
+
+    /// Returns the greatest id before the given Unix millisecond.
+    pub const fn before(unix_ms: i64) -> MessageId {
+        MessageId { hlc: MessageId::hlc_at(unix_ms).saturating_sub(1), server: u16::MAX }
+    }
+
+    /// Returns the id's Unix time in milliseconds. Under heavy load, it may be slightly later than
+    /// the message's timestamp.
+    pub const fn unix_ms(self) -> i64 {
+        (self.hlc >> COUNTER_BITS) as i64
+    }
+
+    /// Returns the id `n` messages later in the same batch.
+    #[inline]
+    pub const fn after(self, n: usize) -> MessageId {
+        MessageId { hlc: self.hlc + n as u64, server: self.server }
+    }
+
+    /// Encodes the id as ASCII.
+    #[inline]
+    pub fn to_text(self) -> [u8; LENGTH] {
+        let counter = self.hlc & ((1 << COUNTER_BITS) - 1);
+        // Split into two halves of six digits. The last digit of the time starts the low half.
+        let (ms, rest) = (self.hlc >> COUNTER_BITS, counter << 16 | u64::from(self.server));
+        let (high, low) = (ms / 62, ms % 62 * 62u64.pow(5) + rest);
+        let pairs = [high / PAIR_COUNT.pow(2), high / PAIR_COUNT, high, low / PAIR_COUNT.pow(2), low / PAIR_COUNT, low];
+        let mut text = [0; LENGTH];
+        for (chunk, pair) in text.chunks_exact_mut(2).zip(pairs) {
+            chunk.copy_from_slice(&DIGIT_PAIRS[(pair % PAIR_COUNT) as usize]);
+        }
+        text
+    }
+}
+
+/// The number of two-digit combinations. Ids are encoded for every message, so digits are looked up
+/// in pairs.
+const PAIR_COUNT: u64 = 62 * 62;
+static DIGIT_PAIRS: [[u8; 2]; PAIR_COUNT as usize] = {
+    let mut pairs = [[0; 2]; PAIR_COUNT as usize];
+    let mut n = 0;
+    while n < pairs.len() {
+        pairs[n] = [DIGITS[n / 62], DIGITS[n % 62]];
+        n += 1;
+    }
+    pairs
+};
+
+fn decode_base62(digits: &[u8]) -> Option<u64> {
+    digits.iter().try_fold(0u64, |number, digit| {
+        let value = DIGITS.iter().position(|candidate| candidate == digit)?;
+        Some(number * 62 + value as u64)
+    })
+}
+
+impl fmt::Display for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.to_text().iter().try_for_each(|digit| fmt::Write::write_char(f, char::from(*digit)))
+    }
+}
+
+impl FromStr for MessageId {
+    type Err = ProtocolError;
+
+    fn from_str(text: &str) -> Result<Self, ProtocolError> {
+        let parse = || {
+            let (time, rest) = text.as_bytes().split_at_checked(TIME_LENGTH)?;
+            let (ms, rest) = (decode_base62(time)?, (rest.len() == LENGTH - TIME_LENGTH).then(|| decode_base62(rest))??);
+            let counter = rest >> 16;
+            (counter < 1 << COUNTER_BITS)
+                .then_some(MessageId { hlc: ms << COUNTER_BITS | counter, server: rest as u16 })
+        };
+        parse().ok_or_else(|| {
+            ProtocolError::bad_argument(format!("invalid message id {}", crate::names::quote(text)))
+        })
+    }
+}
+
+impl Serialize for MessageId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for MessageId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer)?
+            .parse()
+            .map_err(|error: ProtocolError| de::Error::custom(error.message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn id_encodes_timestamp() {
+        let id = MessageId { hlc: MessageId::hlc_at(1_797_532_800_000) + 1, server: 7 };
+        assert_eq!((id.to_string().as_str(), id.unix_ms()), ("Ve5QRQ800H39", 1_797_532_800_000));
+        assert_eq!(MessageId::hlc_at(-1), 0);
+    }
+
+    #[test]
+    fn malformed_ids_are_rejected() {
+        for text in ["", "Ve5QRQ8017l", "Ve5QRQ800H39x", "Ve5QRQ8017l-", "Ve5QRQ8zzzzz", "Ve5QRQ80ü7l"] {
+            assert!(text.parse::<MessageId>().is_err(), "{text}");
+        }
+    }
+
+    fn any_id() -> impl Strategy<Value = MessageId> {
+        (0..MAX_MS << COUNTER_BITS, any::<u16>()).prop_map(|(hlc, server)| MessageId { hlc, server })
+    }
+
+    proptest! {
+        #[test]
+        fn text_form_round_trips_and_preserves_order(a in any_id(), b in any_id()) {
+            prop_assert_eq!(a.to_string().parse::<MessageId>().ok(), Some(a));
+            prop_assert_eq!(a.cmp(&b), a.to_string().cmp(&b.to_string()));
+        }
+    }
+}

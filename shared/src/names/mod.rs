@@ -1,0 +1,539 @@
+//! Validated names of clients, channels, patterns and services.
+//!
+//! `docs/reference/protocol.md` defines the grammars. No valid character needs escaping in JSON or
+//! text, so names are copied to the wire verbatim.
+
+pub mod token;
+
+use crate::protocol::limits::{MAX_CHANNEL_BYTES, MAX_CHANNEL_TOKENS, MAX_ENCODED_CHANNEL_BYTES, MAX_NAME_BYTES};
+use crate::protocol::error::{Code, ProtocolError};
+use std::borrow::Cow;
+use std::fmt;
+use std::sync::Arc;
+use unicode_normalization::UnicodeNormalization;
+
+/// The first tokens of system channels, which are reserved for the hub.
+pub const SYSTEM_PREFIXES: [&str; 3] = ["$sys", "$inbox", "$dead"];
+
+macro_rules! name_type {
+    ($(#[$meta:meta])* $name:ident) => {
+        $(#[$meta])*
+        #[derive(Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+        pub struct $name(Arc<str>);
+
+        impl $name {
+            /// Returns the name as a string slice.
+            pub fn as_str(&self) -> &str {
+                &self.0
+            }
+
+            /// Returns the underlying reference-counted string.
+            pub fn shared(&self) -> Arc<str> {
+                self.0.clone()
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(&self.0)
+            }
+        }
+
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                fmt::Debug::fmt(&*self.0, f)
+            }
+        }
+    };
+}
+
+name_type! {
+    /// A client's name: 1–32 of `A-Z a-z 0-9 _ - . [ ] { } ^ |`, starting with a letter, digit or `_`.
+    ClientName
+}
+name_type! {
+    /// A literal channel name: [tokens](token) separated by `.`. A leading `$` marks a system
+    /// channel.
+    ChannelName
+}
+name_type! {
+    /// A subscription pattern: a channel name in which a whole token may be `*` (any one token) or,
+    /// at the end, `>` (one or more tokens).
+    Pattern
+}
+
+impl ClientName {
+    /// Parses a client name. Fails with `bad-name` if it is invalid.
+    pub fn parse(text: &str) -> Result<Self, ProtocolError> {
+        check_client_name(text)?;
+        Ok(ClientName(text.into()))
+    }
+
+    /// Returns the case-folded name, for use as a lookup key. Does not allocate if the name is
+    /// already in lower case.
+    pub fn folded(&self) -> Arc<str> {
+        if self.0.bytes().any(|b| b.is_ascii_uppercase()) {
+            fold_case(&self.0).into()
+        } else {
+            self.0.clone()
+        }
+    }
+}
+
+/// Case-folds a client name. Client names are ASCII, so ASCII folding suffices.
+pub fn fold_case(name: &str) -> Box<str> {
+    name.to_ascii_lowercase().into_boxed_str()
+}
+
+/// Validates a client or group name without allocating. Fails with `bad-name`.
+pub fn validate_client_name(text: &str) -> Result<&str, ProtocolError> {
+    check_client_name(text).map(|()| text)
+}
+
+fn check_client_name(text: &str) -> Result<(), ProtocolError> {
+    const RULE: &str =
+        "a name must be 1 to 32 characters from A-Z a-z 0-9 _ - . [ ] { } ^ | and start with a letter, a digit or _";
+    let bytes = text.as_bytes();
+    let is_allowed = |b: &u8| b.is_ascii_alphanumeric() || b"_-.[]{}^|".contains(b);
+    let is_valid = bytes.len() <= MAX_NAME_BYTES
+        && bytes.first().is_some_and(|b| b.is_ascii_alphanumeric() || *b == b'_')
+        && bytes.iter().all(is_allowed);
+    if is_valid {
+        Ok(())
+    } else {
+        Err(ProtocolError::new(Code::BadName, format!("{}: {RULE}", quote(text))))
+    }
+}
+
+/// Returns the candidate closest to `input` by edit distance, if it is close enough to be a typo.
+/// Ignores case and treats `_` as `-`.
+pub fn closest_match<'a>(input: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    /// Bounds the cost of computing edit distances.
+    const MAX_INPUT_LEN: usize = 40;
+    if input.len() > MAX_INPUT_LEN {
+        return None;
+    }
+
+    // Allow one edit per three characters.
+    let max_distance = 1.max(input.chars().count().min(12) / 3);
+    let normalize = |word: &str| word.to_ascii_lowercase().replace('_', "-");
+    let input = normalize(input);
+    let distances = candidates.into_iter().map(|word| (strsim::osa_distance(&input, &normalize(word)), word));
+    let closest = distances.filter(|(distance, _)| *distance <= max_distance).min_by_key(|(distance, _)| *distance);
+    closest.map(|(_, word)| word)
+}
+
+/// Quotes and escapes `text` for an error message, truncating it after 40 characters.
+pub fn quote(text: &str) -> String {
+    const MAX_CHARS: usize = 40;
+    let mut out = String::with_capacity(text.len().min(MAX_CHARS) + 3);
+    out.push('"');
+    for (index, ch) in text.chars().enumerate() {
+        if index == MAX_CHARS {
+            out.push('…');
+            break;
+        }
+        match ch {
+            '"' => out.push_str("\\\""),
+            c if crate::encoding::escape::needs_escape(c) => out.extend(c.escape_unicode()),
+            c => out.push(c),
+        }
+    }
+    out.push('"');
+    out
+}
+
+impl ChannelName {
+    /// Parses a literal channel name, stripping an IRC-style leading `#`. Fails with `bad-channel`
+    /// if it is invalid.
+    pub fn parse(text: &str) -> Result<Self, ProtocolError> {
+        validate_channel_name(text).map(|s| ChannelName(s.into()))
+    }
+}
+
+/// Returns `true` if `channel` is reserved for the hub, such as `$sys…`, `$inbox…` or `$dead…`.
+pub fn is_system_channel(channel: &str) -> bool {
+    channel.starts_with('$')
+}
+
+/// Returns `true` if `channel` is a reply subject generated by a NATS client library.
+fn is_nats_inbox(channel: &str) -> bool {
+    channel.starts_with("_INBOX.")
+}
+
+/// Returns `true` if `channel` is a native or NATS inbox.
+pub fn is_inbox(channel: &str) -> bool {
+    channel.starts_with("$inbox.") || is_nats_inbox(channel)
+}
+
+/// Returns `true` if `channel` holds the dead letters of a consumer group.
+pub fn is_dead_letter_channel(channel: &str) -> bool {
+    channel.starts_with("$dead.")
+}
+
+/// Validates a literal channel name like [`ChannelName::parse`], but borrows the result.
+pub fn validate_channel_name(text: &str) -> Result<&str, ProtocolError> {
+    let name = text.strip_prefix('#').unwrap_or(text);
+    check_tokens(name, false).map_err(|reason| bad_channel(text, reason))?;
+    Ok(name)
+}
+
+impl Pattern {
+    /// Parses a pattern, stripping an IRC-style leading `#`. Fails with `bad-channel` if it is
+    /// invalid.
+    pub fn parse(text: &str) -> Result<Self, ProtocolError> {
+        let name = text.strip_prefix('#').unwrap_or(text);
+        check_tokens(name, true).map_err(|reason| bad_channel(text, reason))?;
+        Ok(Pattern(name.into()))
+    }
+
+    /// Returns `true` if any token is a wildcard.
+    pub fn has_wildcards(&self) -> bool {
+        self.0.split('.').any(is_wildcard)
+    }
+
+    /// Converts the pattern to a channel name, or returns `None` if it has wildcards.
+    pub fn to_channel(&self) -> Option<ChannelName> {
+        (!self.has_wildcards()).then(|| ChannelName(self.0.clone()))
+    }
+
+    /// Returns `true` if the pattern matches `channel`. A leading wildcard does not match system
+    /// channels (`$…`).
+    pub fn matches(&self, channel: &str) -> bool {
+        if is_system_channel(channel) && !is_system_channel(&self.0) {
+            return false;
+        }
+        let mut tokens = channel.split('.');
+        for expected in self.0.split('.') {
+            match (expected, tokens.next()) {
+                (">", Some(_)) => return true,
+                (_, None) => return false,
+                ("*", Some(_)) => {}
+                (expected, Some(token)) if expected == token => {}
+                _ => return false,
+            }
+        }
+        tokens.next().is_none()
+    }
+}
+
+/// Compares the sets of channels that two patterns match.
+///
+/// Returns `Some(true)` if `first` matches every channel that `second` matches, `Some(false)` if
+/// they otherwise intersect, and `None` if they are disjoint.
+pub fn overlap(first: &str, second: &str) -> Option<bool> {
+    // A leading wildcard does not match system channels.
+    if is_system_channel(first) != is_system_channel(second) {
+        return None;
+    }
+
+    let (mut a, mut b) = (first.split('.'), second.split('.'));
+    let mut covers = true;
+    loop {
+        match (a.next(), b.next()) {
+            (None, None) => return Some(covers),
+            (Some(">"), Some(_)) => return Some(covers),
+            (Some(_), Some(">")) => return Some(false),
+            (Some("*"), Some(_)) => {}
+            (Some(_), Some("*")) => covers = false,
+            (Some(x), Some(y)) if x == y && !is_wildcard(x) => {}
+            _ => return None,
+        }
+    }
+}
+
+fn bad_channel(text: &str, reason: Cow<'static, str>) -> ProtocolError {
+    let reason = if text == "#" { "# is an MQTT wildcard; use > instead".into() } else { reason };
+    ProtocolError::new(Code::BadChannel, format!("{}: {reason}", quote(text)))
+}
+
+// Byte classes, so that validating an ASCII channel name costs one table lookup per byte.
+const PLAIN: u8 = 1;
+const DOT: u8 = 2;
+const WILDCARD: u8 = 3;
+/// Valid only in some contexts, which [`check_canonical`] verifies.
+const CONTEXTUAL: u8 = 4;
+const BYTE_CLASSES: [u8; 256] = {
+    let mut table = [0u8; 256];
+    let mut byte = 0;
+    while byte < 256 {
+        table[byte] = match byte as u8 {
+            b'.' => DOT,
+            b'*' | b'>' => WILDCARD,
+            b' ' | b'%' | 0x80.. => CONTEXTUAL,
+            b'$' => PLAIN,
+            other if token::is_plain(other) => PLAIN,
+            _ => 0,
+        };
+        byte += 1;
+    }
+    table
+};
+
+const BAD_LENGTH: &str = "a channel name must be 1 to 1024 bytes long";
+
+fn check_tokens(name: &str, allow_wildcards: bool) -> Result<(), Cow<'static, str>> {
+    let bytes = name.as_bytes();
+    if bytes.is_empty() || bytes.len() > MAX_ENCODED_CHANNEL_BYTES {
+        return Err(BAD_LENGTH.into());
+    }
+
+    let mut tokens = 1;
+    let mut length = 0;
+    let mut is_wildcard_token = false;
+    let mut is_plain = true;
+    for (at, &byte) in bytes.iter().enumerate() {
+        match BYTE_CLASSES[byte as usize] {
+            PLAIN if !is_wildcard_token => length += 1,
+            CONTEXTUAL if !is_wildcard_token => (length, is_plain) = (length + 1, false),
+            DOT => {
+                if length == 0 {
+                    return Err("a token between dots must not be empty".into());
+                }
+                (tokens, length, is_wildcard_token) = (tokens + 1, 0, false);
+            }
+            WILDCARD if !allow_wildcards => {
+                return Err("wildcards are allowed only in subscriptions; specify a single channel".into());
+            }
+            WILDCARD if length == 0 => {
+                if byte == b'>' && at + 1 != bytes.len() {
+                    return Err("> is allowed only at the end".into());
+                }
+                (length, is_wildcard_token) = (1, true);
+            }
+            PLAIN | CONTEXTUAL | WILDCARD => return Err("a wildcard (* or >) must be a whole token".into()),
+            _ if name.ends_with("/#") => return Err("MQTT wildcards are not valid here; write a/+/# as a.*.>".into()),
+            _ => return Err(format!("write {:?} as %{byte:02X} in a channel name", char::from(byte)).into()),
+        }
+    }
+
+    if length == 0 {
+        return Err("a token between dots must not be empty".into());
+    }
+    if tokens > MAX_CHANNEL_TOKENS {
+        return Err("a channel name may have at most 32 tokens".into());
+    }
+    if name == "$" {
+        return Err("a leading $ is reserved for system channels, such as $sys".into());
+    }
+
+    let decoded_len = if is_plain { bytes.len() } else { check_canonical(name)? };
+    if decoded_len > MAX_CHANNEL_BYTES {
+        return Err(BAD_LENGTH.into());
+    }
+    Ok(())
+}
+
+/// Checks that every token is canonically encoded. Returns the decoded length of the name in bytes.
+fn check_canonical(name: &str) -> Result<usize, Cow<'static, str>> {
+    let (mut decoded_len, mut canonical) = (0, String::new());
+    for (index, raw) in name.split('.').enumerate() {
+        let text =
+            token::decode(raw).ok_or("the percent-encoded bytes in a channel name must be UTF-8")?;
+        decoded_len += text.len() + usize::from(index > 0);
+        if is_wildcard(raw) {
+            continue;
+        }
+
+        let escapes_dollar = index == 0 && !is_system_channel(name);
+        if escapes_dollar && SYSTEM_PREFIXES.contains(&&*text) {
+            return Err(format!("write {text} without an escape").into());
+        }
+        canonical.clear();
+        token::encode(&text, escapes_dollar, &mut canonical);
+        if canonical != raw {
+            let composed: String = raw.nfc().collect();
+            if composed != raw {
+                return Err("a channel name must be in Unicode Normalization Form C (NFC)".into());
+            }
+            return Err(
+                format!("non-canonical channel name; write this token as \"{canonical}\"").into()
+            );
+        }
+    }
+    Ok(decoded_len)
+}
+
+fn is_wildcard(token: &str) -> bool {
+    token == "*" || token == ">"
+}
+
+/// Converts a channel name or pattern stored by an earlier version to its canonical form. Valid
+/// names are unchanged.
+///
+/// Earlier versions percent-encoded spaces and non-ASCII characters in MQTT and NATS names, as in
+/// `b%C3%BCro`. In other names `%` had no special meaning, so `%41` does not become `A`.
+pub fn migrate_spelling(old: &str) -> Cow<'_, str> {
+    let name = old.strip_prefix('#').unwrap_or(old);
+    if !name.contains('%') || check_tokens(name, true).is_ok() {
+        return Cow::Borrowed(old);
+    }
+
+    let was_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-+=@:/~".contains(&byte);
+    let old_spelling = |text: &str| -> String {
+        text.bytes()
+            .map(|byte| if was_plain(byte) { char::from(byte).into() } else { format!("%{byte:02X}") })
+            .collect()
+    };
+    let mut new = old[..old.len() - name.len()].to_owned();
+    for (index, raw) in name.split('.').enumerate() {
+        if raw == token::EMPTY || !raw.contains('%') {
+            new.push_str(raw);
+        } else {
+            let is_system = |text: &str| index == 0 && SYSTEM_PREFIXES.contains(&text);
+            let text = token::decode(raw).filter(|text| old_spelling(text) == raw && !is_system(text));
+            token::encode(text.as_deref().unwrap_or(raw), index == 0 && !is_system_channel(name), &mut new);
+        }
+        new.push('.');
+    }
+    new.pop();
+    Cow::Owned(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn closest_match_tolerates_typos() {
+        let suggest = |input: &str| closest_match(input, ["max-queue", "max-line", "name"]);
+        assert_eq!(suggest("max_queue"), Some("max-queue"));
+        assert_eq!(suggest("Max-qeue"), Some("max-queue"));
+        assert_eq!(suggest("nmae"), Some("name"));
+        assert_eq!((suggest("cluster"), suggest(&"name".repeat(100))), (None, None));
+    }
+
+    #[test]
+    fn client_name_grammar() {
+        for valid in ["a", "bob", "_x", "9", "a.b-c[d]{e}^f|g", &"n".repeat(32)] {
+            assert_eq!(ClientName::parse(valid).map(|n| n.to_string()), Ok(valid.to_string()));
+        }
+        for invalid in ["", "-a", ".a", "a b", "bob\u{7}", "bøb", &"n".repeat(33), "a@b", "a*"] {
+            let error = ClientName::parse(invalid).expect_err(invalid);
+            assert_eq!(error.code, Code::BadName);
+            assert!(error.message.contains("1 to 32"), "{error}");
+        }
+    }
+
+    #[test]
+    fn channel_name_grammar() {
+        let (long, deep) = ("ü".repeat(512), vec!["t"; 32].join("."));
+        let dotted = "a%2E".repeat(512);
+        for valid in [
+            "ops",
+            "#ops",
+            "A_-+=@:/~.9",
+            "$sys.client.opened",
+            "运维.告警",
+            "a b.$state",
+            "%.a",
+            &long,
+            &deep,
+            &dotted,
+        ] {
+            assert!(validate_channel_name(valid).is_ok(), "{valid}");
+        }
+        assert_eq!(validate_channel_name("#ops"), Ok("ops"));
+        let (long, deep) = (long + "a", deep + ".t");
+        for invalid in
+            ["", "#", ".", "a.", ".a", "a..b", "a,b", "a\"b", "a*", "*", ">", "a.>", "$", "##a", &long, &deep]
+        {
+            assert_eq!(validate_channel_name(invalid).expect_err(invalid).code, Code::BadChannel);
+        }
+    }
+
+    #[test]
+    fn non_canonical_name_is_rejected_with_hint() {
+        for (name, hint) in [
+            ("b%C3%BCro", "\"büro\""),
+            ("%6Fps", "\"ops\""),
+            ("a%20b", "\"a b\""),
+            ("v1%2e2", "\"v1%2E2\""),
+            ("50%25", "\"50%\""),
+            ("ops ", "\"ops%20\""),
+            ("o\u{200b}ps", "\"o%E2%80%8Bps\""),
+            ("a\u{202e}", "\"a%E2%80%AE\""),
+            ("%24sys.x", "$sys"),
+            ("bu\u{308}ro", "NFC"),
+            ("%FF", "UTF-8"),
+        ] {
+            let error = validate_channel_name(name).expect_err(name);
+            assert!(error.message.contains(hint), "{error}");
+        }
+    }
+
+    #[test]
+    fn stored_names_are_migrated() {
+        for (old, new) in [
+            ("b%C3%BCro.>", "büro.>"),
+            ("%24SYS.living%20room.%.v1%2E2", "%24SYS.living room.%.v1%2E2"),
+            ("#homie.%24state", "#homie.$state"),
+            ("50%25", "50%"),
+            ("%41.%c3%bc.%FF", "%2541.%25c3%25bc.%25FF"),
+            ("%24sys.x", "%2524sys.x"),
+        ] {
+            assert_eq!(migrate_spelling(old), new);
+        }
+    }
+
+    #[test]
+    fn pattern_grammar() {
+        for valid in ["*", ">", "a.*", "a.>", "*.b.>", "$sys.>", "#a.*"] {
+            assert!(Pattern::parse(valid).is_ok_and(|p| p.has_wildcards()), "{valid}");
+        }
+        for invalid in ["a*", "*a", ">.a", "a.>b", "**", "a.>.b", "*>"] {
+            assert_eq!(Pattern::parse(invalid).expect_err(invalid).code, Code::BadChannel);
+        }
+    }
+
+    #[test]
+    fn wildcards_match_whole_tokens() {
+        let matches = |p: &str, c: &str| Pattern::parse(p).expect(p).matches(c);
+        assert!(matches("a.*", "a.b") && !matches("a.*", "a") && !matches("a.*", "a.b.c"));
+        assert!(matches("a.>", "a.b") && matches("a.>", "a.b.c") && !matches("a.>", "a"));
+        assert!(matches("*.b", "a.b") && matches(">", "a") && matches("a", "a"));
+        assert!(!matches(">", "$sys.client.opened") && matches("$sys.>", "$sys.client.opened"));
+    }
+
+    proptest! {
+        /// Compares the sets of matching channels, among all channels of up to five tokens.
+        #[test]
+        fn overlap_agrees_with_brute_force(
+            a in "[ab*](\\.[ab*]){0,2}(\\.>)?|>", b in "[ab*](\\.[ab*]){0,2}(\\.>)?|>"
+        ) {
+            let channels: Vec<String> = (0..4_usize.pow(5))
+                .map(|n| (0..5).map(|at| "abc-".as_bytes()[n >> (2 * at) & 3] as char).collect::<String>())
+                .filter(|tokens| !tokens.trim_end_matches('-').is_empty() && !tokens.trim_end_matches('-').contains('-'))
+                .map(|tokens| tokens.trim_end_matches('-').split("").filter(|t| !t.is_empty()).collect::<Vec<_>>().join("."))
+                .collect();
+            let covered = |pattern: &str| -> std::collections::HashSet<&String> {
+                let pattern = Pattern::parse(pattern).expect("a pattern");
+                channels.iter().filter(|channel| pattern.matches(channel)).collect()
+            };
+            let (in_a, in_b) = (covered(&a), covered(&b));
+            let expected = if in_b.is_subset(&in_a) { Some(true) } else { (!in_a.is_disjoint(&in_b)).then_some(false) };
+            prop_assert_eq!(overlap(&a, &b), expected);
+        }
+
+        #[test]
+        fn migrated_names_are_valid(old in "([a4%]|%2[045Ee]|%C3|%BC|%CC%88|%24sys){1,6}(\\.[a%]){0,2}") {
+            let new = migrate_spelling(&old);
+            prop_assert!(validate_channel_name(&new).is_ok() && !is_system_channel(&new), "{new}");
+        }
+
+        #[test]
+        fn accepted_names_need_no_escaping(text in "\\PC{0,40}|[a-c$.*>#]{0,12}") {
+            if let Ok(name) = ClientName::parse(&text) {
+                prop_assert!(name.as_str().bytes().all(|b| b.is_ascii_graphic() && b != b'"' && b != b'\\'));
+            }
+            if let Ok(name) = ChannelName::parse(&text) {
+                prop_assert!(!name.as_str().contains(['"', '\\']));
+                prop_assert_eq!(crate::encoding::escape::escape_text(name.as_str()), name.as_str());
+                // A literal name is a pattern that matches only itself.
+                let pattern = Pattern::parse(&text).expect("a channel is a pattern");
+                prop_assert!(!pattern.has_wildcards() && pattern.matches(name.as_str()));
+            }
+        }
+    }
+}

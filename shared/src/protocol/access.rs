@@ -1,0 +1,263 @@
+//! ACL rules and their text syntax, such as `read-write=team.>`.
+
+use crate::names::{validate_client_name, fold_case, overlap, quote, Pattern};
+use crate::protocol::error::ProtocolError;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+use std::str::FromStr;
+
+/// A permission on a [`Subject`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Permission {
+    /// Allows subscribing to and listing a channel, providing a service, or looking up a user.
+    Read,
+    /// Allows publishing to and modifying a channel, calling a service, or messaging a user.
+    Write,
+}
+
+impl fmt::Display for Permission {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Permission::Read { "read" } else { "write" })
+    }
+}
+
+/// The permissions that a rule grants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[serde(rename_all = "kebab-case")]
+pub enum Access {
+    /// Denies reading and writing.
+    None,
+    /// Grants reading.
+    Read,
+    /// Grants writing.
+    Write,
+    /// Grants reading and writing.
+    ReadWrite,
+}
+
+impl Access {
+    /// Returns `true` if this access level includes `permission`.
+    pub fn grants(self, permission: Permission) -> bool {
+        match self {
+            Access::None => false,
+            Access::Read => permission == Permission::Read,
+            Access::Write => permission == Permission::Write,
+            Access::ReadWrite => true,
+        }
+    }
+}
+
+impl fmt::Display for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Access::None => "none",
+            Access::Read => "read",
+            Access::Write => "write",
+            Access::ReadWrite => "read-write",
+        })
+    }
+}
+
+impl FromStr for Access {
+    type Err = ProtocolError;
+
+    fn from_str(text: &str) -> Result<Access, ProtocolError> {
+        Ok(match text.to_ascii_lowercase().as_str() {
+            "none" => Access::None,
+            "read" | "subscribe" => Access::Read,
+            "write" | "publish" => Access::Write,
+            "read-write" => Access::ReadWrite,
+            _ => {
+                let message =
+                    format!("invalid access level {}: expected read, write, read-write or none", quote(text));
+                return Err(ProtocolError::bad_argument(message));
+            }
+        })
+    }
+}
+
+/// The kind of resource that a rule applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum SubjectKind {
+    /// Channels, written without a prefix.
+    Channel,
+    /// Services, written as `service:NAME`.
+    Service,
+    /// Users, written as `person:NAME`.
+    Person,
+}
+
+impl SubjectKind {
+    /// Returns the prefix that marks a subject of this kind, such as `service:`.
+    pub fn prefix(self) -> &'static str {
+        match self {
+            SubjectKind::Channel => "",
+            SubjectKind::Service => "service:",
+            SubjectKind::Person => "person:",
+        }
+    }
+}
+
+/// The set of channels, services or users that a rule applies to. A bare `>` matches all three
+/// kinds.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct Subject {
+    /// The kind of resource.
+    pub kind: SubjectKind,
+    /// A pattern, or a user name in lower case.
+    pub pattern: Box<str>,
+}
+
+impl Subject {
+    /// Parses a subject without its prefix. Fails if `text` is not a valid name or pattern.
+    pub fn new(kind: SubjectKind, text: &str) -> Result<Subject, ProtocolError> {
+        let pattern = match kind {
+            // Client names may contain characters that are invalid in patterns.
+            SubjectKind::Person if validate_client_name(text).is_ok() => fold_case(text),
+            _ => Pattern::parse(text)?.as_str().into(),
+        };
+        Ok(Subject { kind, pattern })
+    }
+
+    fn is_universal(&self) -> bool {
+        self.kind == SubjectKind::Channel && &*self.pattern == ">"
+    }
+
+    /// Returns `true` if this subject matches everything that `other` matches.
+    pub fn covers(&self, other: &Subject) -> bool {
+        let covers = || overlap(&self.pattern, &other.pattern) == Some(true);
+        (self.kind == other.kind || self.is_universal()) && covers()
+    }
+
+    /// Returns `true` if at least one resource matches both subjects.
+    pub fn overlaps(&self, other: &Subject) -> bool {
+        let kinds_match = self.kind == other.kind || self.is_universal() || other.is_universal();
+        kinds_match && overlap(&self.pattern, &other.pattern).is_some()
+    }
+
+    /// Returns a key that sorts more specific subjects first. Tokens are compared from the left,
+    /// and a literal precedes `*`, which precedes `>`.
+    pub fn sort_key(&self) -> (bool, Vec<u8>) {
+        let rank = |token| match token {
+            ">" => 2,
+            "*" => 1,
+            _ => 0,
+        };
+        // A pattern sorts before any longer pattern that it is a prefix of.
+        (self.is_universal(), self.pattern.split('.').map(rank).collect())
+    }
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.kind.prefix(), self.pattern)
+    }
+}
+
+impl FromStr for Subject {
+    type Err = ProtocolError;
+
+    fn from_str(text: &str) -> Result<Subject, ProtocolError> {
+        for kind in [SubjectKind::Service, SubjectKind::Person] {
+            if let Some(pattern) = text.strip_prefix(kind.prefix()) {
+                return Subject::new(kind, pattern);
+            }
+        }
+        Subject::new(SubjectKind::Channel, text)
+    }
+}
+
+/// An ACL rule without its account, such as `read-write=team.>`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(with = "String"))]
+#[serde(into = "String", try_from = "String")]
+pub struct Rule {
+    /// The granted permissions.
+    pub access: Access,
+    /// The resources that the rule applies to.
+    pub subject: Subject,
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}={}", self.access, self.subject)
+    }
+}
+
+impl From<Rule> for String {
+    fn from(rule: Rule) -> String {
+        rule.to_string()
+    }
+}
+
+impl TryFrom<String> for Rule {
+    type Error = ProtocolError;
+
+    fn try_from(text: String) -> Result<Rule, ProtocolError> {
+        text.parse()
+    }
+}
+
+impl FromStr for Rule {
+    type Err = ProtocolError;
+
+    fn from_str(text: &str) -> Result<Rule, ProtocolError> {
+        let invalid = || ProtocolError::bad_argument(format!("invalid rule {}: expected ACCESS=SUBJECT, such as read-write=team.>", quote(text)));
+        let (access, subject) = text.split_once('=').ok_or_else(invalid)?;
+        Ok(Rule { access: access.parse()?, subject: subject.parse()? })
+    }
+}
+
+/// Returns the confirmation message for a rule change. `access` is `None` if the rule was removed.
+pub fn describe_change(account: &str, subject: &Subject, access: Option<Access>) -> String {
+    let text = match access {
+        None => return format!("{account} has no rule of its own for {subject}"),
+        Some(Access::None) => format!("denied access to {subject} for {account}"),
+        Some(access) => format!("{account} has {access} on {subject}"),
+    };
+    if subject.pattern.contains('/') {
+        return text + "; note that MQTT topic levels map to dots, so write a/+/# as a.*.>";
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn subject(text: &str) -> Subject {
+        text.parse().expect(text)
+    }
+
+    #[test]
+    fn rules_round_trip() {
+        for text in ["read-write=team.>", "none=service:deploy", "read=person:ann", "write=>"] {
+            assert_eq!(text.parse::<Rule>().expect(text).to_string(), text);
+        }
+        assert_eq!("publish=builds.>".parse::<Rule>().expect("a rule").to_string(), "write=builds.>");
+        for text in ["team.>", "all=team.>", "read=team..x", "read=person:a,b", ""] {
+            assert!(text.parse::<Rule>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn universal_subject_covers_all_kinds() {
+        for text in ["a.b", "service:x", "person:ann[1]", ">", "service:>"] {
+            assert!(subject(">").covers(&subject(text)), "{text}");
+        }
+        assert!(
+            !subject("service:>").covers(&subject("x")) && !subject("a.>").overlaps(&subject("service:a.b"))
+        );
+        assert!(subject("person:ANN").covers(&subject("person:ann")));
+        assert!(!subject(">").covers(&subject("$sys.client.opened")));
+    }
+
+    #[test]
+    fn more_specific_subjects_sort_first() {
+        let mut subjects = ["a.>", ">", "a.b", "*.b", "a.*", "service:>", "*"].map(subject);
+        subjects.sort_by_key(Subject::sort_key);
+        let texts = subjects.each_ref().map(Subject::to_string);
+        assert_eq!(texts, ["a.b", "a.*", "a.>", "*", "*.b", "service:>", ">"]);
+    }
+}

@@ -1,0 +1,460 @@
+//! The command table and parsed commands.
+//!
+//! The parsers, `help`, completion and the protocol reference are all derived from [`COMMANDS`]. A
+//! parsed [`Command`] borrows its arguments from the read buffer.
+
+use crate::protocol::access::SubjectKind;
+use crate::encoding::json;
+use crate::names::{closest_match, quote};
+use crate::protocol::error::{Code, ProtocolError};
+use std::borrow::Cow;
+
+/// The syntax of a command argument.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ArgKind {
+    /// A single word in text; a string or number in JSON.
+    Word,
+    /// One of a fixed set of words. In text, an optional choice may be omitted even if other
+    /// arguments follow.
+    Choice(&'static [&'static str]),
+    /// All remaining words in text; a string or an array of strings in JSON.
+    Words,
+    /// The rest of the line in text; a string in JSON.
+    RestOfLine,
+    /// A payload: the rest of the line in text; any value in JSON.
+    Data,
+    /// A `name=VALUE` option in text; a string or number in JSON.
+    Flag,
+    /// An argument that the text encoding does not support.
+    JsonOnly,
+}
+
+/// The declaration of a command argument.
+#[derive(Debug, Clone, Copy)]
+pub struct Arg {
+    /// The argument's JSON key.
+    pub name: &'static str,
+    /// The argument's syntax.
+    pub kind: ArgKind,
+    /// Whether the command is rejected if the argument is missing.
+    pub required: bool,
+}
+
+/// The access that a caller needs for a command, checked before the command runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequiredAccess {
+    /// No permission: the command is open to anonymous clients, or affects only the caller's own
+    /// state.
+    Public,
+    /// Read or write permission on at least one subject.
+    AnyPermission,
+    /// Read permission on the subjects named in the arguments.
+    Read(SubjectKind),
+    /// Write permission on the subjects named in the arguments.
+    Write(SubjectKind),
+    /// The admin role.
+    Admin,
+}
+
+/// The encodings in which a command is available.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Encodings {
+    /// Text lines, JSON lines and frames.
+    All,
+    /// Text lines only.
+    TextOnly,
+    /// JSON lines and frames only.
+    JsonOnly,
+}
+
+/// The definition of a command in [`COMMANDS`].
+#[derive(Debug)]
+pub struct CommandSpec {
+    /// The identifier used for dispatch.
+    pub op: Op,
+    /// The canonical name, in every encoding.
+    pub name: &'static str,
+    /// Alternative names, mostly from IRC and similar systems. An alias may have two words: `get …`
+    /// forbids the last argument, and `set …` requires it.
+    pub aliases: &'static [&'static str],
+    /// The arguments, in the order of the text syntax.
+    pub args: &'static [Arg],
+    /// Whether any argument is an [`ArgKind::Flag`].
+    pub has_flags: bool,
+    /// The text syntax of the arguments, without the command name.
+    pub usage: &'static str,
+    /// A one-line description, shown by `help`.
+    pub about: &'static str,
+    /// The access that the caller needs.
+    pub required_access: RequiredAccess,
+    /// The encodings that support the command.
+    pub encodings: Encodings,
+}
+
+/// The maximum number of arguments of a command.
+pub const MAX_ARGS: usize = 10;
+
+const _: () = {
+    let mut index = 0;
+    while index < COMMANDS.len() {
+        assert!(COMMANDS[index].args.len() <= MAX_ARGS, "a command has more than MAX_ARGS arguments");
+        index += 1;
+    }
+};
+
+const fn opt(name: &'static str, kind: ArgKind) -> Arg {
+    Arg { name, kind, required: false }
+}
+
+const fn req(name: &'static str, kind: ArgKind) -> Arg {
+    Arg { name, kind, required: true }
+}
+
+const fn has_flags(args: &[Arg]) -> bool {
+    let mut index = 0;
+    while index < args.len() {
+        if matches!(args[index].kind, ArgKind::Flag) {
+            return true;
+        }
+        index += 1;
+    }
+    false
+}
+
+macro_rules! commands {
+    ($($op:ident $name:literal $aliases:tt $usage:literal $about:literal
+        [$($arg:expr),*] $required_access:ident $(($kind:ident))? $($encodings:ident)?;)*) => {
+        /// Identifies a command in [`COMMANDS`].
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        #[allow(missing_docs)] // documented by the table
+        pub enum Op { $($op),* }
+
+        /// All commands. `publish` comes first because lookup is linear and it is the most
+        /// frequent.
+        pub const COMMANDS: &[CommandSpec] = &[$(CommandSpec {
+            op: Op::$op,
+            name: $name,
+            aliases: &$aliases,
+            args: &[$($arg),*],
+            has_flags: has_flags(&[$($arg),*]),
+            usage: $usage,
+            about: $about,
+            required_access: RequiredAccess::$required_access $((SubjectKind::$kind))?,
+            encodings: commands!(@encodings $($encodings)?),
+        }),*];
+    };
+    (@encodings) => { Encodings::All };
+    (@encodings $encodings:ident) => { Encodings::$encodings };
+}
+
+use ArgKind::{Choice, Data, Flag, JsonOnly, RestOfLine, Word, Words};
+
+commands! {
+    Publish "publish" ["pub", "publish_message"] "CHANNEL TEXT…"
+        "publish a message to a channel"
+        [req("channel", Word), req("data", Data), opt("headers", JsonOnly), opt("reply", JsonOnly),
+         opt("once", JsonOnly), opt("repeat", JsonOnly), opt("resume", JsonOnly)] Write(Channel);
+    Help "help" [] "[VERB]" "list all commands, or describe one" [opt("verb", RestOfLine)] Public;
+    Hello "hello" [] "" "set connection options and get the server's limits"
+        [opt("name", JsonOnly), opt("token", JsonOnly), opt("password", JsonOnly), opt("client", JsonOnly),
+         opt("echo", JsonOnly), opt("heartbeat", JsonOnly), opt("follow", JsonOnly), opt("ids", JsonOnly),
+         opt("direct", JsonOnly), opt("ordered", JsonOnly)] Public JsonOnly;
+    Name "name" ["nick", "set name", "get name"] "[NEW]" "show or change your name" [opt("name", Word)] Public;
+    Whoami "whoami" [] "" "show the details of your connection" [] Public;
+    Ip "ip" [] "" "show your IP address" [] Public;
+    Connected "connected" [] "" "show your connection's start time and duration" [] Public;
+    Whois "whois" [] "NAME" "show the details of another client" [req("name", Word)] Read(Person);
+    Clients "clients" ["list clients"] "[open|closed|all] [PATTERN]"
+        "list connected or disconnected clients; * in PATTERN matches any characters"
+        [opt("state", Choice(&["open", "closed", "all"])), opt("match", Word), opt("limit", Flag),
+         opt("scope", Flag)] AnyPermission;
+    Servers "servers" ["list servers"] "" "list the servers in the cluster" [] AnyPermission;
+    Channels "channels" ["listchannels", "list", "list channels"] "[PATTERN]" "list channels" [opt("match", Word)] AnyPermission;
+    Create "create" ["createchannel"] "CHANNEL [keep=TIME] [TOPIC…]"
+        "create a permanent channel; keep=30d makes it durable: each message is stored before it is acknowledged, and retained for 30 days"
+        [req("channel", Word), opt("keep", Flag), opt("topic", RestOfLine)] Write(Channel);
+    Topic "topic" [] "CHANNEL [TOPIC…]" "show or set a channel's topic"
+        [req("channel", Word), opt("topic", RestOfLine)] Read(Channel);
+    Delete "delete" ["deletechannel"] "CHANNEL" "delete a channel that you created, including its topic and history"
+        [req("channel", Word)] Write(Channel);
+    Subscribe "subscribe" ["join", "sub"]
+        "CHANNEL… [group=NAME [ack=on]] [since=WHEN]"
+        "subscribe to channels; * matches one token and > all remaining tokens; group= delivers each message to one member of the group, and ack=on redelivers it until it is acknowledged; since= first replays the messages after a message id, a time or an age such as 10m"
+        [opt("channels", Words), opt("channel", JsonOnly), opt("group", Flag), opt("since", Flag),
+         opt("ack", Flag), opt("in_flight", Flag), opt("wait", Flag), opt("attempts", Flag)] Read(Channel);
+    Unsubscribe "unsubscribe" ["part", "leave"] "CHANNEL…" "unsubscribe from channels"
+        [opt("channels", Words), opt("channel", JsonOnly)] Public;
+    Ack "ack" [] "DELIVERY" "acknowledge a job from a group with ack=on" [req("delivery", Word)] Public;
+    Nack "nack" [] "DELIVERY [DELAY]" "reject a job so that it is redelivered, optionally after DELAY"
+        [req("delivery", Word), opt("delay", Word)] Public;
+    Working "working" [] "DELIVERY" "extend the ack timeout of a job" [req("delivery", Word)] Public;
+    Groups "groups" ["list groups"] "" "list the groups with ack=on and their backlogs" [] AnyPermission;
+    Group "group" [] "delete|retry GROUP CHANNEL" "delete a group with ack=on and its jobs, or requeue its dead letters"
+        [req("action", Choice(&["delete", "retry"])), req("group", Word), req("channel", Word)] Read(Channel);
+    Who "who" ["names"] "CHANNEL" "list a channel's subscribers" [req("channel", Word)] Read(Channel);
+    Msg "msg" [] "NAME TEXT…" "send a direct message to a client"
+        [req("to", Word), req("data", Data), opt("once", JsonOnly), opt("repeat", JsonOnly)] Write(Person);
+    History "history" [] "CHANNEL [N]" "show a channel's latest messages; after=WHEN shows the first messages after a message id, a time or an age"
+        [req("channel", Word), opt("limit", Word), opt("since", Flag), opt("after", Flag)] Read(Channel);
+    Schedule "schedule" [] "CHANNEL [key=KEY] WHEN TEXT…"
+        "schedule a message; WHEN is a time such as 9:30 or 2026-05-01T09:30:00Z, or a delay such as 20m"
+        [req("channel", Word), opt("key", Flag), req("at", Word), req("data", Data), opt("headers", JsonOnly),
+         opt("reply", JsonOnly)] Write(Channel);
+    Schedules "schedules" ["list schedules"] "[PATTERN]" "list scheduled messages" [opt("match", Word)] AnyPermission;
+    Cancel "cancel" [] "[SCHEDULE_ID] [channel=CHANNEL key=KEY]" "cancel a scheduled message by its id, or by its channel and your key"
+        [opt("schedule_id", Word), opt("channel", Flag), opt("key", Flag)] AnyPermission;
+    Request "request" ["call"] "SERVICE TEXT…" "send a request to a service and wait for the response"
+        [req("service", Word), opt("data", Data), opt("timeout_ms", JsonOnly), opt("once", JsonOnly),
+         opt("repeat", JsonOnly)] Write(Service);
+    Serve "serve" [] "SERVICE [ABOUT…]" "provide a service; requests arrive as events, in text as request ID SERVICE NAME: TEXT"
+        [req("service", Word), opt("about", RestOfLine)] Read(Service);
+    Unserve "unserve" [] "SERVICE" "stop providing a service" [req("service", Word)] Public;
+    Respond "respond" [] "REQUEST_ID [TEXT…]" "respond to a request"
+        [req("request_id", Word), opt("data", Data), opt("error", JsonOnly)] Public;
+    Services "services" ["list services"] "" "list available services" [] AnyPermission;
+    Reverse "reverse" [] "TEXT…" "reverse a string" [req("text", RestOfLine)] AnyPermission;
+    Welcome "welcome" ["motd", "set welcome", "get welcome"] "[scope=server] [TEXT…]"
+        "show or set your welcome text, which appears in whois and when a client first messages you; scope=server selects the greeting that all servers send on connect"
+        [opt("scope", Flag), opt("text", RestOfLine)] AnyPermission;
+    Quiet "quiet" [] "on|off" "suppress (on) or restore (off) the ok replies to publishes"
+        [req("state", Choice(&["on", "off"]))] Public TextOnly;
+    Ping "ping" [] "" "check that the server responds" [] Public;
+    Stats "stats" [] "" "show this server's statistics" [] AnyPermission;
+    Close "close" ["quit", "exit", "bye"] "" "close the connection" [] Public;
+    Login "login" ["operator", "auth"] "NAME PASSWORD"
+        "log in with a name and password, or with a token alone; the token in operator.token in the data directory grants admin access"
+        [opt("token", Word), opt("password", RestOfLine), opt("name", JsonOnly)] Public;
+    Access "access" [] "[WHO [read|write SUBJECT]]"
+        "list accounts, tokens and rules; with WHO, show that account's permissions; with SUBJECT, explain the access decision"
+        [opt("who", Word), opt("right", Word), opt("subject", Word)] Public;
+    Account "account" [] "add|change|delete NAME [role=admin] [PASSWORD]" "add, change or delete an account"
+        [req("action", Choice(&["add", "change", "delete"])), req("name", Word), opt("role", Flag), opt("can", Flag),
+         opt("password", RestOfLine)] Admin;
+    Password "password" [] "PASSWORD" "change your password" [req("password", RestOfLine)] Public;
+    Token "token" [] "create|delete ACCOUNT|ID [expires=TIME] [can=RULE,…] [LABEL…]"
+        "create or delete an access token; can=write=builds.> restricts the token to that permission"
+        [req("action", Choice(&["create", "delete"])), req("of", Word), opt("expires", Flag), opt("can", Flag),
+         opt("label", RestOfLine)] Public;
+    Allow "allow" [] "WHO SUBJECT read|write|read-write|none|default"
+        "set the access of an account, or of everyone, to a channel, service:NAME or person:NAME; default removes the rule"
+        [req("who", Word), req("subject", Word), req("access", Word)] Admin;
+    Deny "deny" [] "WHO SUBJECT" "deny access; short for allow WHO SUBJECT none" [req("who", Word), req("subject", Word)] Admin;
+    Kick "kick" [] "NAME [REASON…]" "disconnect a client" [req("name", Word), opt("reason", RestOfLine)] Admin;
+    Ban "ban" [] "NAME|ADDRESS [for=TIME] [REASON…]" "ban an account or an IP address"
+        [req("whom", Word), opt("for", Flag), opt("reason", RestOfLine)] Admin;
+    Unban "unban" [] "NAME|ADDRESS" "lift a ban" [req("whom", Word)] Admin;
+    Retained "retained" ["list retained"] "[PATTERN]" "list retained MQTT messages" [opt("match", Word)] Admin;
+    Unretain "unretain" [] "CHANNEL" "delete the retained message of a channel" [req("channel", Word)] Admin;
+    Sessions "sessions" ["list sessions"] "[NAME]" "list persistent MQTT sessions, optionally by client id or name"
+        [opt("name", Word)] Admin;
+    Discard "discard" [] "SESSION_ID" "delete a persistent MQTT session and its queued messages" [req("session_id", Word)] Admin;
+    Import "import" [] "" "import messages in the format returned by history" [req("messages", JsonOnly)] Admin JsonOnly;
+    Drain "drain" [] "[DEADLINE_MS]" "disconnect all clients gracefully, then stop the server"
+        [opt("deadline_ms", Word)] Admin;
+    Shutdown "shutdown" [] "[DEADLINE_MS]" "same as drain"
+        [opt("deadline_ms", Word)] Admin;
+}
+
+impl CommandSpec {
+    /// Looks up a command by name or alias, ignoring case.
+    #[inline]
+    pub fn find(word: &str) -> Option<&'static CommandSpec> {
+        COMMANDS.iter().find(|spec| spec.name == word).or_else(|| COMMANDS.iter().find(|spec| spec.has_name(word)))
+    }
+
+    /// Looks up a command by a two-word alias such as `list clients`, ignoring case.
+    pub(crate) fn find_two_word_alias(first: &str, second: &str) -> Option<&'static CommandSpec> {
+        two_word_aliases(first).find(|(word, _)| word.eq_ignore_ascii_case(second)).map(|(_, spec)| spec)
+    }
+
+    fn has_name(&self, word: &str) -> bool {
+        self.name.eq_ignore_ascii_case(word) || self.aliases.iter().any(|a| a.eq_ignore_ascii_case(word))
+    }
+
+    /// Returns the error for an unknown command, suggesting a similar name if there is one.
+    pub fn unknown_command_error(word: &str) -> ProtocolError {
+        let choices: Vec<_> = two_word_aliases(word).map(|(second, _)| format!("{word} {second}")).collect();
+        if !choices.is_empty() {
+            return ProtocolError::new(Code::BadCommand, format!("expected {}", choices.join(" or ")));
+        }
+
+        let names = COMMANDS.iter().flat_map(|spec| std::iter::once(spec.name).chain(spec.aliases.iter().copied()));
+        // Do not suggest the input itself: `hello` is a command, but not in the text encoding.
+        let names = names.filter(|name| !name.eq_ignore_ascii_case(word));
+        ProtocolError::new(
+            Code::BadCommand,
+            match closest_match(word, names) {
+                Some(name) => {
+                    format!("unknown command {}; did you mean {name}? use help to list commands", quote(word))
+                }
+                None => format!("unknown command {}; use help to list commands", quote(word)),
+            },
+        )
+    }
+
+    /// Returns the arguments that name subjects of the given kind, for authorization.
+    pub fn subject_args(&self, kind: SubjectKind) -> impl Iterator<Item = &'static Arg> {
+        let names: &[&str] = match kind {
+            SubjectKind::Channel => &["channel", "channels"],
+            SubjectKind::Service => &["service"],
+            SubjectKind::Person => &["name", "to"],
+        };
+        self.args.iter().filter(|arg| names.contains(&arg.name))
+    }
+
+    /// Returns the name followed by the argument syntax, for help and error messages.
+    pub fn usage_line(&self) -> String {
+        match self.usage {
+            "" => self.name.to_string(),
+            usage => format!("{} {usage}", self.name),
+        }
+    }
+}
+
+/// Returns the second word and the command of each two-word alias that starts with `first`.
+pub fn two_word_aliases(first: &str) -> impl Iterator<Item = (&'static str, &'static CommandSpec)> + '_ {
+    COMMANDS.iter().flat_map(move |spec| {
+        let pairs = spec.aliases.iter().filter_map(|alias| alias.split_once(' '));
+        pairs.filter(move |(word, _)| word.eq_ignore_ascii_case(first)).map(move |(_, second)| (second, spec))
+    })
+}
+
+/// An unparsed argument value, borrowed from the read buffer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Value<'a> {
+    /// The raw text from a command line.
+    Text(&'a str),
+    /// A raw, syntactically valid JSON value.
+    Json(&'a str),
+}
+
+/// A parsed command.
+///
+/// The parser guarantees that the command exists and that its required arguments are present. The
+/// accessors return a `bad-argument` error for a value of the wrong type.
+#[derive(Debug, Clone, Copy)]
+pub struct Command<'a> {
+    /// The command's definition.
+    pub spec: &'static CommandSpec,
+    /// The raw JSON `id`. `None` for text commands and for commands that expect no reply.
+    pub id: Option<&'a str>,
+    /// The argument values, in the order of [`CommandSpec::args`].
+    pub values: [Option<Value<'a>>; MAX_ARGS],
+}
+
+impl<'a> Command<'a> {
+    /// Returns the raw value of an argument. Panics in debug builds if the command does not declare
+    /// `name`.
+    pub fn value(&self, name: &str) -> Option<Value<'a>> {
+        let index = self.spec.args.iter().position(|a| a.name == name);
+        debug_assert!(index.is_some(), "{} has no argument {name}", self.spec.name);
+        index.and_then(|i| self.values[i])
+    }
+
+    /// Returns an optional string argument, unescaped.
+    pub fn text(&self, name: &str) -> Result<Option<Cow<'a, str>>, ProtocolError> {
+        match self.value(name) {
+            None | Some(Value::Json("null")) => Ok(None),
+            Some(Value::Text(text)) => Ok(Some(Cow::Borrowed(text))),
+            Some(Value::Json(raw)) => {
+                json::parse_string(raw).map(Some).ok_or_else(|| self.invalid_argument(name, "a string", raw))
+            }
+        }
+    }
+
+    /// Returns a required string argument, unescaped.
+    pub fn required(&self, name: &str) -> Result<Cow<'a, str>, ProtocolError> {
+        self.text(name)?.ok_or_else(|| self.missing_argument(name))
+    }
+
+    /// Returns an optional non-negative integer argument.
+    pub fn number(&self, name: &str) -> Result<Option<u64>, ProtocolError> {
+        match self.value(name) {
+            None | Some(Value::Json("null")) => Ok(None),
+            Some(Value::Text(raw) | Value::Json(raw)) => {
+                raw.parse().map(Some).map_err(|_| self.invalid_argument(name, "a non-negative integer", raw))
+            }
+        }
+    }
+
+    /// Returns an optional boolean argument. The text encoding also accepts `on` and `off`.
+    pub fn flag(&self, name: &str) -> Result<Option<bool>, ProtocolError> {
+        match self.value(name) {
+            None | Some(Value::Json("null")) => Ok(None),
+            Some(Value::Text("on" | "true") | Value::Json("true")) => Ok(Some(true)),
+            Some(Value::Text("off" | "false") | Value::Json("false")) => Ok(Some(false)),
+            Some(Value::Text(raw) | Value::Json(raw)) => Err(self.invalid_argument(name, "true or false", raw)),
+        }
+    }
+
+    /// Returns the entry of `choices` that matches an optional argument, ignoring case.
+    pub fn choice(&self, name: &str, choices: &[&'static str]) -> Result<Option<&'static str>, ProtocolError> {
+        let Some(text) = self.text(name)? else { return Ok(None) };
+        let found = choices.iter().find(|c| c.eq_ignore_ascii_case(&text)).copied();
+        found.map(Some).ok_or_else(|| self.invalid_argument(name, &format!("one of {}", choices.join(", ")), &text))
+    }
+
+    /// Returns a list argument: the remaining words in text, or a string or an array of strings in
+    /// JSON.
+    pub fn words(&self, name: &str) -> Result<Vec<Cow<'a, str>>, ProtocolError> {
+        match self.value(name) {
+            None | Some(Value::Json("null")) => Ok(Vec::new()),
+            Some(Value::Text(text)) => {
+                Ok(crate::encoding::text::split_arguments(text).map(Cow::Borrowed).collect())
+            }
+            Some(Value::Json(raw)) => {
+                json::parse_string_list(raw).ok_or_else(|| self.invalid_argument(name, "a string or an array of strings", raw))
+            }
+        }
+    }
+
+    /// Rejects `get …` with a value and `set …` without one. `spelling` is the command name as the
+    /// client sent it.
+    #[cold]
+    pub(crate) fn check_alias(&self, spelling: &str) -> Result<(), ProtocolError> {
+        let Some(last) = self.spec.args.last() else { return Ok(()) };
+        let has_value = !matches!(self.value(last.name), None | Some(Value::Json("null")));
+        let first = spelling.split_ascii_whitespace().next().unwrap_or_default();
+        let name = self.spec.name;
+
+        if has_value && first.eq_ignore_ascii_case("get") {
+            return Err(ProtocolError::bad_argument(format!("get {name} takes no value; set {name} changes it")));
+        }
+        if !has_value && first.eq_ignore_ascii_case("set") {
+            return Err(ProtocolError::bad_argument(format!("set {name} needs a value; get {name} shows it")));
+        }
+        Ok(())
+    }
+
+    /// Returns the error for a missing argument.
+    pub fn missing_argument(&self, name: &str) -> ProtocolError {
+        ProtocolError::bad_argument(format!("{} requires {name}; usage: {}", self.spec.name, self.spec.usage_line()))
+    }
+
+    fn invalid_argument(&self, name: &str, expected: &str, actual: &str) -> ProtocolError {
+        ProtocolError::bad_argument(format!("{name} must be {expected}, not {}", quote(actual)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_table_is_consistent() {
+        let mut seen = std::collections::HashSet::new();
+        for spec in COMMANDS {
+            assert!(spec.args.len() <= MAX_ARGS, "{}", spec.name);
+            for name in std::iter::once(&spec.name).chain(spec.aliases) {
+                assert!(seen.insert(*name), "duplicate name: {name}");
+                assert_eq!(CommandSpec::find(&name.to_uppercase()).map(|spec| spec.op), Some(spec.op));
+            }
+        }
+    }
+
+    #[test]
+    fn unknown_command_suggests_closest_match() {
+        assert!(CommandSpec::unknown_command_error("subcribe").message.contains("did you mean subscribe?"));
+        assert!(!CommandSpec::unknown_command_error("xyzzy").message.contains("did you mean"));
+    }
+}

@@ -1,0 +1,351 @@
+//! Events and replies as deserialized by clients.
+//!
+//! The server encodes the same objects directly through [`crate::encoding`], without these types.
+
+use crate::encoding::{MessageRef, Payload};
+use crate::message::headers::Headers;
+use crate::message::id::MessageId;
+use crate::message::notification::Notification;
+use crate::protocol::error::ProtocolError;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+/// An object received by a JSON or frame client: either a command reply or an event.
+#[derive(Debug)]
+// Almost all values are messages, so boxing would add an allocation per message.
+#[allow(clippy::large_enum_variant)]
+pub enum Incoming {
+    /// The reply to a command.
+    Reply {
+        /// The raw `id` of the command, or `None` if a command without an id was rejected.
+        re: Option<Box<RawValue>>,
+        /// The `ok` object, or the error.
+        result: Result<Box<RawValue>, ProtocolError>,
+    },
+    /// An event pushed by the server.
+    Event(Event),
+}
+
+/// An event pushed by the server. Its first key, `event`, identifies the variant.
+#[derive(Debug)]
+pub enum Event {
+    /// A message published to a subscribed channel.
+    Message(Message),
+    /// A direct message to this client.
+    Direct(Direct),
+    /// A request to a service that this client provides.
+    Request(Request),
+    /// An informational notice.
+    Notice(Notice),
+    /// The hub is about to close the connection.
+    Closing(Closing),
+    /// A heartbeat. Sending any data counts as a response.
+    Ping,
+    /// The name of an event that this version does not recognize. Clients should ignore it.
+    Unknown(String),
+}
+
+impl Incoming {
+    /// Parses a JSON object received from the hub, without its line terminator or length prefix.
+    ///
+    /// Fails if the object is malformed, or is neither a reply nor an event.
+    pub fn parse(json: &[u8]) -> Result<Incoming, serde_json::Error> {
+        #[derive(Deserialize)]
+        struct Envelope {
+            re: Option<Box<RawValue>>,
+            ok: Option<Box<RawValue>>,
+            error: Option<ProtocolError>,
+            event: Option<String>,
+        }
+
+        // Most objects are messages. Recognizing them by their first key avoids parsing them twice.
+        if json.starts_with(br#"{"event":"message""#) {
+            let message = simdutf8::basic::from_utf8(json).ok().and_then(Message::parse_canonical);
+            let message = message.map_or_else(|| serde_json::from_slice(json), Ok);
+            return message.map(|message| Incoming::Event(Event::Message(message)));
+        }
+
+        let envelope: Envelope = serde_json::from_slice(json)?;
+        let Some(event) = envelope.event else {
+            let result = match (envelope.ok, envelope.error) {
+                (Some(ok), None) => Ok(ok),
+                (_, Some(error)) => Err(error),
+                (None, None) => return Err(serde::de::Error::custom("neither a reply nor an event")),
+            };
+            return Ok(Incoming::Reply { re: envelope.re, result });
+        };
+
+        Ok(Incoming::Event(match event.as_str() {
+            "message" => Event::Message(serde_json::from_slice(json)?),
+            "direct" => Event::Direct(serde_json::from_slice(json)?),
+            "request" => Event::Request(serde_json::from_slice(json)?),
+            "notice" => Event::Notice(serde_json::from_slice(json)?),
+            "closing" => Event::Closing(serde_json::from_slice(json)?),
+            "ping" => Event::Ping,
+            _ => Event::Unknown(event),
+        }))
+    }
+}
+
+/// A channel message. `channel`, `origin` and `seq` identify it across the cluster.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct Message {
+    /// The channel that the message was published to.
+    pub channel: String,
+    /// The publisher's name.
+    pub from: String,
+    /// The message's sequence number within its channel and origin. It starts at 1 and has no gaps.
+    pub seq: u64,
+    /// The run ID of the server that accepted the message.
+    pub origin: String,
+    /// When the server accepted the message (RFC 3339).
+    pub at: String,
+    /// The message's id. Live messages include it only if the client requested ids in `hello`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<MessageId>,
+    /// The payload: any JSON value, exactly as published.
+    pub data: Box<RawValue>,
+    /// The pattern that matched, for wildcard subscriptions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub via: Option<String>,
+    /// The message's headers.
+    #[serde(default, skip_serializing_if = "Headers::is_none")]
+    pub headers: Headers<'static>,
+    /// The channel to reply to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reply: Option<String>,
+    /// The delivery id to pass to `ack`, in a consumer group with acknowledgements.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delivery: Option<String>,
+    /// The number of deliveries to the consumer group, including this one; 0 outside of such groups.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub attempt: u32,
+}
+
+fn is_zero(attempt: &u32) -> bool {
+    *attempt == 0
+}
+
+impl Message {
+    /// Copies a borrowed message. Returns `None` if its payload is invalid JSON.
+    pub fn from_ref(message: &MessageRef<'_>) -> Option<Message> {
+        Some(Message {
+            channel: message.channel.to_owned(),
+            from: message.from.to_owned(),
+            seq: message.seq,
+            origin: message.origin.to_owned(),
+            at: message.at.to_owned(),
+            id: message.id,
+            data: message.payload.to_json()?,
+            via: message.via.map(str::to_owned),
+            headers: Headers::trusted(message.headers).into_owned(),
+            reply: message.reply.map(str::to_owned),
+            delivery: None,
+            attempt: 0,
+        })
+    }
+
+    /// Parses the message's notification headers.
+    pub fn notification(&self) -> Notification<'_> {
+        Notification::from_headers(&self.headers)
+    }
+
+    /// Borrows the message for encoding.
+    pub fn to_ref(&self) -> MessageRef<'_> {
+        MessageRef {
+            channel: &self.channel,
+            from: &self.from,
+            seq: self.seq,
+            id: self.id,
+            origin: &self.origin,
+            at: &self.at,
+            payload: Payload::Json(self.data.get()),
+            via: self.via.as_deref(),
+            headers: self.headers.as_json(),
+            reply: self.reply.as_deref(),
+        }
+    }
+
+    /// Parses a message in the exact form that the hub emits: keys in order, no whitespace before
+    /// the payload, and no escapes in names.
+    ///
+    /// Returns `None` for any other form, which the caller passes to serde at about twice the cost.
+    fn parse_canonical(json: &str) -> Option<Message> {
+        let mut rest = json.strip_prefix(r#"{"event":"message","channel":""#)?;
+        let channel = take_string(&mut rest, r#"","from":""#)?;
+        let from = take_string(&mut rest, r#"","seq":"#)?;
+
+        let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+        let (seq, after) = rest.split_at(digits);
+        // JSON does not allow leading zeros.
+        let seq = seq.parse().ok().filter(|n: &u64| *n > 0 && !seq.starts_with('0'))?;
+        rest = after.strip_prefix(r#","origin":""#)?;
+
+        let origin = take_string(&mut rest, r#"","at":""#)?;
+        let at = take_string(&mut rest, r#"",""#)?;
+        let id = match rest.strip_prefix(r#"id":""#) {
+            Some(after) => {
+                rest = after;
+                Some(take_string(&mut rest, r#"",""#)?.parse().ok()?)
+            }
+            None => None,
+        };
+
+        rest = rest.strip_prefix(r#"data":"#)?;
+        let mut data = serde_json::Deserializer::from_str(rest).into_iter::<Box<RawValue>>();
+        let (value, end) = (data.next()?.ok()?, data.byte_offset());
+        rest = &rest[end..];
+
+        let trailing = match rest.strip_prefix(',') {
+            Some(fields) => serde_json::from_str(&format!("{{{fields}")).ok()?,
+            None if rest == "}" => TrailingFields::default(),
+            None => return None,
+        };
+        let TrailingFields { via, headers, reply, delivery, attempt } = trailing;
+        let data = value;
+        Some(Message { channel, from, seq, origin, at, id, data, via, headers, reply, delivery, attempt })
+    }
+}
+
+/// The optional fields that follow the payload.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct TrailingFields {
+    via: Option<String>,
+    headers: Headers<'static>,
+    reply: Option<String>,
+    delivery: Option<String>,
+    attempt: u32,
+}
+
+/// Consumes a string without escapes from `rest`, followed by `suffix`, which starts with the
+/// closing quote.
+fn take_string(rest: &mut &str, suffix: &str) -> Option<String> {
+    let (name, after) = rest.split_at(memchr::memchr2(b'"', b'\\', rest.as_bytes())?);
+    *rest = after.strip_prefix(suffix)?;
+    name.bytes().all(|b| b >= b' ').then(|| name.to_owned())
+}
+
+/// A direct message from one client to another.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Direct {
+    /// The sender's name.
+    pub from: String,
+    /// The run ID of the server that accepted the message.
+    pub origin: String,
+    /// When the server accepted the message (RFC 3339).
+    pub at: String,
+    /// The payload: any JSON value, exactly as sent.
+    pub data: Box<RawValue>,
+}
+
+/// A request to a service.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Request {
+    /// The id to pass to `respond`.
+    pub request_id: String,
+    /// The name of the requested service.
+    pub service: String,
+    /// The caller's name.
+    pub from: String,
+    /// The payload: any JSON value.
+    pub data: Box<RawValue>,
+}
+
+/// An informational notice from the server.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Notice {
+    /// The kind of notice: `welcome`, `rename`, `gap`, `drain` or `access`.
+    pub code: String,
+    /// A human-readable description.
+    pub message: String,
+    /// For `access`: the channel or pattern whose subscription was revoked.
+    #[serde(default)]
+    pub channel: Option<String>,
+    /// For `access`: the service that the client may no longer provide.
+    #[serde(default)]
+    pub service: Option<String>,
+}
+
+/// The last event before the hub closes the connection.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Closing {
+    /// The reason for closing.
+    #[serde(flatten)]
+    pub error: ProtocolError,
+    /// The minimum delay before reconnecting, in milliseconds.
+    #[serde(default)]
+    pub retry_ms: u64,
+    /// The addresses of other servers to try.
+    #[serde(default, rename = "try")]
+    pub alternate_servers: Vec<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use proptest::prelude::*;
+
+    fn message_json(replacement: (&str, &str)) -> String {
+        concat!(
+            r#"{"event":"message","channel":"ops.builds","from":"bob","seq":17,"origin":"alpha-1","#,
+            r#""at":"2026-05-01T09:30:00.123Z","id":"Ve5QRQ800H39","data":{"n":[1, "x"]},"via":"ops.*"}"#
+        )
+        .replace(replacement.0, replacement.1)
+    }
+
+    #[test]
+    fn fast_path_parses_canonical_messages() {
+        let without_via = message_json((r#","via":"ops.*""#, ""));
+        let with_headers = message_json((r#","via":"ops.*""#, r#","headers":{"a":"b\n"},"reply":"r""#));
+        for data in [r#"{"n":[1, "x"]}"#, r#""a\"b\u00fc ü""#, "17", "null", "-1.5e3", r#""""#] {
+            for json in [&message_json(("", "")), &without_via, &with_headers] {
+                let json = json.replace(r#"{"n":[1, "x"]}"#, data);
+                let message = Message::parse_canonical(&json).expect(&json);
+                assert_eq!(
+                    format!("{message:?}"),
+                    format!("{:?}", serde_json::from_str::<Message>(&json).unwrap())
+                );
+                assert_eq!(message.data.get(), data);
+            }
+        }
+    }
+
+    #[test]
+    fn fast_path_declines_non_canonical_messages() {
+        for replacement in [
+            (r#""bob""#, r#""b\u006fb""#),
+            (r#""bob""#, "\"b\tb\""),
+            ("17", "017"),
+            ("17", "-17"),
+            ("17", "99999999999999999999"),
+            (r#","at""#, r#", "at""#),
+            (r#","via":"ops.*""#, r#","seq":18"#),
+            (r#","via":"ops.*""#, r#","later":true"#),
+            (r#","via":"ops.*""#, r#","via":"ops.*",""#),
+            (r#"[1, "x"]"#, "[1, "),
+            (r#""ops.*"}"#, r#""ops.*"}}"#),
+            (r#""ops.*"}"#, r#""ops.*""#),
+        ] {
+            assert!(Message::parse_canonical(&message_json(replacement)).is_none(), "{replacement:?}");
+        }
+        let unknown_field = message_json((r#","via":"ops.*""#, r#","later":true"#));
+        assert!(matches!(Incoming::parse(unknown_field.as_bytes()), Ok(Incoming::Event(Event::Message(_)))));
+    }
+
+    proptest! {
+        /// If the fast path accepts a mutated message, serde must produce the same result.
+        #[test]
+        fn fast_path_agrees_with_serde(at in 0usize..200, inserted in "[\\PC\t]{0,3}", deleted in 0usize..4) {
+            let line = message_json(("", ""));
+            let boundary = |at: usize| (at.min(line.len())..=line.len()).find(|at| line.is_char_boundary(*at)).unwrap();
+            let mutated = format!("{}{inserted}{}", &line[..boundary(at)], &line[boundary(at + deleted)..]);
+            if let Some(message) = Message::parse_canonical(&mutated) {
+                let general = serde_json::from_str::<Message>(&mutated);
+                prop_assert_eq!(format!("{message:?}"), format!("{:?}", general.unwrap()));
+            }
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! The native protocol: commands, replies, events, errors, limits and ACL rules.
+
+pub mod access;
+pub mod command;
+pub mod event;
+pub mod limits;
+pub mod error;
+pub mod reply;
+

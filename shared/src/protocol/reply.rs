@@ -1,0 +1,743 @@
+//! Command replies, with one type for each shape of the `ok` object.
+//!
+//! The server serializes these types and the client library deserializes them.
+//! [`crate::encoding::text`] renders their text form.
+
+use crate::protocol::access::{Access, Rule};
+use crate::protocol::event::Message;
+use crate::fingerprint::Fingerprint;
+use crate::protocol::limits::Limits;
+use crate::message::headers::Headers;
+use crate::message::id::MessageId;
+use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
+
+/// The result of a successful command.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+#[allow(missing_docs)] // each variant is documented by the type that it wraps
+pub enum Reply {
+    Help(HelpReply),
+    Hello(Box<HelloReply>),
+    Name(NameReply),
+    Whoami(Box<ClientInfo>),
+    Ip(IpReply),
+    Connected(ConnectedReply),
+    Clients(ClientsReply),
+    Servers(ServersReply),
+    Channels(ChannelsReply),
+    Topic(TopicReply),
+    Subscribed(SubscribedReply),
+    Published(PublishedReply),
+    Msg(MsgReply),
+    History(HistoryReply),
+    Import(ImportReply),
+    Schedule(ScheduleReply),
+    Schedules(SchedulesReply),
+    Request(RequestReply),
+    Services(ServicesReply),
+    Groups(GroupsReply),
+    Retry(RetryReply),
+    Retained(RetainedReply),
+    Sessions(SessionsReply),
+    Access(Box<AccessReply>),
+    Decision(DecisionReply),
+    Token(TokenReply),
+    Text(TextReply),
+    Pong(PongReply),
+    Stats(Box<StatsReply>),
+    Done(Done),
+}
+
+/// An empty object, returned by commands that have no result.
+#[derive(Debug, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct Done {
+    /// The confirmation sent to text clients, such as `created ops`.
+    #[serde(skip)]
+    pub summary: String,
+}
+
+/// The description of a command.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct CommandHelp {
+    /// The command's name.
+    pub name: String,
+    /// Alternative names.
+    pub aliases: Vec<String>,
+    /// The syntax in the text protocol.
+    pub usage: String,
+    /// A one-line summary.
+    pub about: String,
+    /// The argument keys in the JSON protocol.
+    pub arguments: Vec<String>,
+}
+
+/// The reply to `help`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct HelpReply {
+    /// All commands, or only the requested one.
+    pub commands: Vec<CommandHelp>,
+}
+
+/// The reply to `hello`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct HelloReply {
+    /// The UUID of this connection.
+    pub client_id: String,
+    /// The name assigned to the caller.
+    pub name: String,
+    /// The account that the caller is logged in to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
+    /// Whether the connection is anonymous on a hub with access control, so that logging in may
+    /// grant more permissions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restricted: bool,
+    /// The server's name.
+    pub server: String,
+    /// The server's run ID, which is the `origin` of its messages.
+    pub origin: String,
+    /// The server's version.
+    pub version: String,
+    /// The server's limits.
+    pub limits: Limits,
+    /// The client addresses of all servers in the cluster, starting with this server's. Clients use
+    /// them for failover.
+    #[serde(default)]
+    pub servers: Vec<String>,
+    /// The TLS certificate fingerprints of the other servers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fingerprints: Vec<Fingerprint>,
+}
+
+/// The reply to `name`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct NameReply {
+    /// The caller's current name.
+    pub name: String,
+}
+
+/// A client connection, open or closed.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ClientInfo {
+    /// The UUID of the connection.
+    pub client_id: String,
+    /// The client's name, without the `@SERVER` suffix.
+    pub name: String,
+    /// The account that the client is logged in to.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub account: Option<String>,
+    /// The client's IP address.
+    pub ip: String,
+    /// The client's TCP port.
+    pub port: u16,
+    /// When the connection was opened (RFC 3339).
+    pub connected_at: String,
+    /// The duration of the connection, in seconds.
+    pub duration_s: f64,
+    /// The number of connections with this name, if `whois` found several. The other fields describe the latest.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub connections: Option<u64>,
+    /// The name of the server that the client is connected to.
+    pub server: String,
+    /// The protocol or encoding, such as `text`, `json` or `nats`; `undecided` before the first byte.
+    pub encoding: String,
+    /// The channels and patterns that the client is subscribed to.
+    pub channels: Vec<String>,
+    /// The client's welcome text, if it has set one.
+    pub welcome: Option<String>,
+    /// The client's user agent.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub client: Option<String>,
+    /// When the connection was closed (RFC 3339).
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub closed_at: Option<String>,
+    /// Why the connection was closed.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub reason: Option<String>,
+    /// The number of messages received from the client.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub messages_in: Option<u64>,
+    /// The number of messages sent to the client.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub messages_out: Option<u64>,
+}
+
+/// The reply to `ip`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct IpReply {
+    /// The caller's IP address.
+    pub ip: String,
+}
+
+/// The reply to `connected`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ConnectedReply {
+    /// When the connection was opened (RFC 3339).
+    pub connected_at: String,
+    /// The duration of the connection, in seconds.
+    pub duration_s: f64,
+}
+
+/// The reply to `clients` and `who`.
+#[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ClientsReply {
+    /// The matching clients.
+    pub clients: Vec<ClientInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub truncated: bool,
+    /// The servers that timed out, whose results are missing.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub missing: Vec<String>,
+}
+
+/// A member of the cluster.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ServerInfo {
+    /// The server's run ID, a UUID that changes on restart.
+    pub id: String,
+    /// The server's name.
+    pub name: String,
+    /// The server's process id.
+    pub pid: u32,
+    /// The address of the client port.
+    pub client_addr: String,
+    /// The address that peers connect to; null if clustering is disabled.
+    pub peer_addr: Option<String>,
+    /// The membership state: `alive`, `suspect`, `down` or `left`.
+    pub state: String,
+    /// The number of connected clients.
+    pub clients: u64,
+    /// The number of channels.
+    pub channels: u64,
+    /// Connected clients as a fraction of `max-clients`, from 0 to 1.
+    pub load: f64,
+    /// The uptime, in seconds.
+    pub uptime_s: f64,
+    /// Whether this is the server that replied.
+    #[serde(rename = "self")]
+    pub is_self: bool,
+}
+
+/// The reply to `servers`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ServersReply {
+    /// The known servers.
+    pub servers: Vec<ServerInfo>,
+    /// The state of the shared database. Absent for a healthy SQLite database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store: Option<StoreInfo>,
+}
+
+/// The availability and replication state of the database.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StoreInfo {
+    /// Whether durable channels accept messages.
+    pub writable: bool,
+    /// The durability of a commit: `two-machines` (synchronous replication), `two-machines-soon` (asynchronous replication),
+    /// `one-machine` (no replication), `no-replica` (the synchronous replica is missing) or `unavailable`.
+    pub promise: String,
+    /// A human-readable explanation of `promise`.
+    pub about: String,
+}
+
+/// A channel's metadata and statistics.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ChannelInfo {
+    /// The channel's name.
+    pub name: String,
+    /// The channel's description; empty if it has none.
+    pub topic: String,
+    /// The number of subscribers, including those with a matching wildcard.
+    pub subscribers: u64,
+    /// The number of messages accepted by the running servers, including before their restarts, or
+    /// the number of stored messages if that is greater.
+    pub messages: u64,
+    /// When the channel was created (RFC 3339).
+    pub created_at: String,
+    /// Whether messages are committed to the database before they are acknowledged.
+    #[serde(default)]
+    pub durable: bool,
+    /// The retention policy: a duration or `forever`, then other limits after slashes, such as `30days/4.0MiB/10000msgs`.
+    #[serde(default)]
+    pub retention: String,
+}
+
+/// The reply to `channels`.
+#[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ChannelsReply {
+    /// The matching channels.
+    pub channels: Vec<ChannelInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub truncated: bool,
+    /// The servers that timed out, whose results are missing. Includes `the database` if the
+    /// database could not be read.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub missing: Vec<String>,
+}
+
+/// The reply to `topic`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TopicReply {
+    /// The channel's name, used only in the text form.
+    #[serde(skip)]
+    pub channel: String,
+    /// The channel's description; empty if it has none.
+    pub topic: String,
+    /// The name of the client that set the description.
+    pub set_by: Option<String>,
+    /// When the description was set (RFC 3339).
+    pub set_at: Option<String>,
+}
+
+/// The reply to `subscribe` and `unsubscribe`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct SubscribedReply {
+    /// The normalized channels and patterns from the command.
+    pub channels: Vec<String>,
+    /// The id after which messages are delivered live, if the client requested ids. Use it as
+    /// `since` to resume if no message has arrived.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub id: Option<MessageId>,
+    /// The id up to which the connection has received all durable messages. Together with `id`, it
+    /// forms a [`crate::message::cursor::Cursor`].
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub position: Option<MessageId>,
+    /// The start of the confirmation sent to text clients: `subscribed to` or `unsubscribed from`.
+    #[serde(skip)]
+    pub summary: &'static str,
+}
+
+/// The reply to `publish`. `origin` and `seq` identify the message within its channel.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct PublishedReply {
+    /// The run ID of the server that accepted the message.
+    pub origin: String,
+    /// The message's sequence number within its channel and origin.
+    pub seq: u64,
+    /// The message's id.
+    #[serde(default)]
+    pub id: MessageId,
+    /// The number of subscribers that the message was queued to.
+    pub subscribers: u64,
+}
+
+/// The reply to `msg`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct MsgReply {
+    /// The ids of the receiving clients.
+    pub delivered_to: Vec<String>,
+    /// The recipient's name, used only in the text form.
+    #[serde(skip)]
+    pub to: String,
+}
+
+/// The reply to `history`.
+#[derive(Debug, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct HistoryReply {
+    /// The messages, oldest first.
+    pub messages: Vec<Message>,
+    /// The `after` argument for the next page. Present only if the request had `after` and there are more messages.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub until: Option<MessageId>,
+    /// Whether older messages were omitted to limit the size of the reply.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub truncated: bool,
+    /// The servers that timed out, whose results are missing.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub missing: Vec<String>,
+}
+
+/// The reply to `import`.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ImportReply {
+    /// The number of imported messages, which excludes duplicates and messages beyond their channel's retention.
+    pub added: u64,
+}
+
+/// The reply to `schedule`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ScheduleReply {
+    /// The schedule's id, for use with `cancel`.
+    pub id: MessageId,
+    /// When the message is due (RFC 3339).
+    pub at: String,
+    /// Whether the message would be lost on restart, because the server runs with `--store memory`.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub in_memory: bool,
+}
+
+/// A scheduled message.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ScheduleInfo {
+    /// The schedule's id, for use with `cancel`.
+    pub id: MessageId,
+    /// The key with which the publisher can replace or cancel the message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// When the message is due (RFC 3339).
+    pub at: String,
+    /// The destination channel.
+    pub channel: String,
+    /// The publisher's name.
+    pub from: String,
+    /// The payload: any JSON value.
+    pub data: Box<RawValue>,
+    /// The message's headers.
+    #[serde(default, skip_serializing_if = "Headers::is_none")]
+    pub headers: Headers<'static>,
+    /// The channel to reply to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reply: Option<String>,
+    /// When the message was scheduled (RFC 3339).
+    pub created_at: String,
+    /// The server that listed the message. Any server may publish it.
+    pub server: String,
+}
+
+/// The reply to `schedules`.
+#[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SchedulesReply {
+    /// The scheduled messages, by due time.
+    pub schedules: Vec<ScheduleInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub truncated: bool,
+    /// The servers that timed out, whose results are missing.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub missing: Vec<String>,
+}
+
+/// A retained MQTT message.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RetainedInfo {
+    /// The channel that the message was published to.
+    pub channel: String,
+    /// The size of the payload, in bytes.
+    pub bytes: u64,
+    /// When the message was published (RFC 3339).
+    pub at: String,
+    /// When the message expires (RFC 3339).
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub expires_at: Option<String>,
+}
+
+/// The reply to `retained`.
+#[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RetainedReply {
+    /// The retained messages, sorted by channel.
+    pub retained: Vec<RetainedInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub truncated: bool,
+}
+
+/// A persistent MQTT session.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SessionInfo {
+    /// The session's id, for use with `discard`.
+    pub id: String,
+    /// The MQTT client identifier.
+    pub client_id: String,
+    /// The client's name, or its account's name if it is authenticated.
+    pub name: String,
+    /// The number of subscriptions.
+    pub subscriptions: u64,
+    /// The number of queued messages.
+    pub queued: u64,
+    /// When the session expires (RFC 3339). Absent while the client is connected.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub expires_at: Option<String>,
+}
+
+/// The reply to `sessions`.
+#[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct SessionsReply {
+    /// The sessions, oldest first.
+    pub sessions: Vec<SessionInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub truncated: bool,
+}
+
+/// The reply to `request`.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RequestReply {
+    /// The service's name, used only in the text form.
+    #[serde(skip)]
+    pub service: String,
+    /// The service's response: any JSON value.
+    pub data: Box<RawValue>,
+}
+
+/// A service and its statistics.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ServiceInfo {
+    /// The service's name.
+    pub name: String,
+    /// The service's description.
+    pub about: String,
+    /// The number of clients that provide the service. The hub counts as one.
+    pub providers: u64,
+    /// The number of requests since the service was registered.
+    pub requests: u64,
+    /// The number of failed requests.
+    pub errors: u64,
+    /// Median response time, in microseconds.
+    pub p50_us: u64,
+    /// 99th percentile of the response time, in microseconds.
+    pub p99_us: u64,
+}
+
+/// The reply to `services`.
+#[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct ServicesReply {
+    /// The registered services.
+    pub services: Vec<ServiceInfo>,
+    /// Whether the list was truncated at a limit.
+    #[serde(skip_serializing_if = "std::ops::Not::not", default)]
+    pub truncated: bool,
+    /// The servers that timed out, whose results are missing.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub missing: Vec<String>,
+}
+
+/// A consumer group with acknowledgements.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct GroupInfo {
+    /// The group's name.
+    pub group: String,
+    /// The channel or pattern.
+    pub channel: String,
+    /// The number of connected consumers.
+    pub members: u64,
+    /// The number of messages that await delivery.
+    pub waiting: u64,
+    /// The number of delivered, unacknowledged messages.
+    pub in_flight: u64,
+}
+
+/// The reply to `groups`.
+#[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct GroupsReply {
+    /// The consumer groups.
+    pub groups: Vec<GroupInfo>,
+    /// The servers that timed out, whose results are missing.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub missing: Vec<String>,
+}
+
+/// The reply to `group retry`.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RetryReply {
+    /// The number of requeued dead letters.
+    pub retried: u64,
+}
+
+/// A user or admin account.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct AccountInfo {
+    /// The account's name.
+    pub name: String,
+    /// `user` or `admin`.
+    pub role: String,
+    /// Whether the account has a password.
+    pub password: bool,
+}
+
+/// An access token, without its secret.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TokenInfo {
+    /// The token's id, for use with `token delete`.
+    pub id: String,
+    /// The account that the token authenticates.
+    pub account: String,
+    /// The token's description.
+    pub label: String,
+    /// The rules that restrict the token to a subset of its account's permissions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub can: Option<Vec<Rule>>,
+    /// When the token expires (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires_at: Option<String>,
+    /// When the token was last used (RFC 3339), accurate to about a minute.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_at: Option<String>,
+}
+
+/// An ACL rule.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct RuleInfo {
+    /// The account, or `everyone`.
+    pub who: String,
+    /// The permissions that the rule grants.
+    pub access: Access,
+    /// A channel pattern, `service:NAME` or `person:NAME`.
+    pub subject: String,
+}
+
+/// A ban on an account or IP address.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct BanInfo {
+    /// The banned account or IP address.
+    pub whom: String,
+    /// When the ban expires (RFC 3339).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
+    /// The reason sent to rejected clients.
+    pub reason: String,
+}
+
+/// The reply to `access`.
+#[derive(Debug, Clone, Serialize, Deserialize, Default)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct AccessReply {
+    /// The accounts.
+    pub accounts: Vec<AccountInfo>,
+    /// The access tokens.
+    pub tokens: Vec<TokenInfo>,
+    /// The ACL rules. For each account, the first matching rule applies.
+    pub rules: Vec<RuleInfo>,
+    /// The bans.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bans: Vec<BanInfo>,
+}
+
+/// The reply to `access WHO RIGHT SUBJECT`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct DecisionReply {
+    /// Whether access is granted.
+    pub allowed: bool,
+    /// A human-readable explanation, which names the deciding rule.
+    pub why: String,
+}
+
+/// The reply to `token create`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TokenReply {
+    /// The secret. It is not stored, and cannot be retrieved again.
+    pub token: String,
+    /// The token's id, for use with `token delete`.
+    pub id: String,
+    /// The account that the token authenticates.
+    pub account: String,
+}
+
+/// The reply to `reverse` and `welcome`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct TextReply {
+    /// The reversed text or the welcome text.
+    pub text: String,
+}
+
+/// The reply to `ping`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct PongReply {
+    /// Always true.
+    pub pong: bool,
+    /// The server's current time (RFC 3339).
+    pub server_time: String,
+}
+
+/// The reply to `stats`: the gauges and counters of one server. Counters reset on restart.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub struct StatsReply {
+    /// The server's name.
+    pub server: String,
+    /// The server's version.
+    pub version: String,
+    /// The server's process id.
+    pub pid: u32,
+    /// The uptime, in seconds.
+    pub uptime_s: f64,
+    /// Currently connected clients.
+    pub clients: u64,
+    /// Accepted connections.
+    pub clients_total: u64,
+    /// Connections refused because the server was full or short of file descriptors.
+    pub clients_refused: u64,
+    /// Current channels.
+    pub channels: u64,
+    /// Current subscriptions, including those with wildcards.
+    pub subscriptions: u64,
+    /// Distinct wildcard patterns among the current subscriptions.
+    pub patterns: u64,
+    /// Messages published.
+    pub messages_in: u64,
+    /// Messages queued to clients.
+    pub messages_out: u64,
+    /// Bytes read.
+    pub bytes_in: u64,
+    /// Bytes written.
+    pub bytes_out: u64,
+    /// Clients closed as slow consumers.
+    pub slow_consumers: u64,
+    /// Rejected commands.
+    pub refusals: u64,
+    /// Currently registered services.
+    pub services: u64,
+    /// Service requests that await a response.
+    pub requests_open: u64,
+    /// Service requests received.
+    pub requests_total: u64,
+    /// Bytes of history in memory.
+    pub history_bytes: u64,
+    /// Bytes of allocated memory.
+    #[serde(default)]
+    pub memory_bytes: u64,
+    /// Active links to other servers.
+    #[serde(default)]
+    pub peers: u64,
+    /// Bytes of membership packets received.
+    #[serde(default)]
+    pub gossip_bytes_in: u64,
+    /// Bytes of membership packets sent.
+    #[serde(default)]
+    pub gossip_bytes_out: u64,
+    /// Bytes read from links to other servers; also in `bytes_in`.
+    #[serde(default)]
+    pub link_bytes_in: u64,
+    /// Bytes written to links to other servers; also in `bytes_out`.
+    #[serde(default)]
+    pub link_bytes_out: u64,
+}

@@ -1,0 +1,315 @@
+//! Client-side codecs for the three native encodings.
+//!
+//! Every codec accepts commands in the text syntax and renders replies and events as text lines, so
+//! that one test covers all encodings.
+
+use crate::client::socket::Socket;
+use hubbub_shared::protocol::command::{ArgKind, Value as Arg, CommandSpec};
+use hubbub_shared::encoding::{text, DirectRef, MessageRef, Payload};
+use hubbub_shared::protocol::event::{self, Incoming};
+use hubbub_shared::protocol::error::ProtocolError;
+use hubbub_shared::protocol::reply::{self, Reply};
+use serde_json::{json, Map, Value};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+/// A reply or event received from the hub.
+#[derive(Debug)]
+pub enum Received {
+    /// A reply's text lines and its JSON object, which is null in the text encoding.
+    Reply(Vec<String>, Value),
+    /// An event's text line and its JSON object, which is null in the text encoding.
+    Event(String, Value),
+}
+
+/// The client side of an encoding.
+pub trait Codec: Send {
+    /// Encodes a command given in the text syntax.
+    fn encode_line(&mut self, line: &str) -> Vec<u8>;
+    /// Encodes a command given as a JSON object without an `id`.
+    fn encode_object(&mut self, command: Value) -> Vec<u8>;
+    /// Reads the next reply or event. Returns `None` on timeout and `Some(None)` at the end of the
+    /// stream.
+    fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>>;
+}
+
+/// The text encoding.
+#[derive(Default)]
+pub struct TextCodec {
+    rows: Vec<String>,
+}
+
+impl Codec for TextCodec {
+    fn encode_line(&mut self, line: &str) -> Vec<u8> {
+        format!("{line}\n").into_bytes()
+    }
+
+    fn encode_object(&mut self, command: Value) -> Vec<u8> {
+        panic!("text cannot express {command}")
+    }
+
+    fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>> {
+        loop {
+            let Some(line) = socket.line_within(timeout)? else { return Some(None) };
+            if line.starts_with("  ") {
+                self.rows.push(line);
+            } else if line.starts_with("ok") || line.starts_with("error ") {
+                let mut lines = std::mem::take(&mut self.rows);
+                lines.push(line);
+                return Some(Some(Received::Reply(lines, Value::Null)));
+            } else if line.starts_with("* welcome to ") && line.contains(", a Hubbub hub (") {
+                // Skip the greeting, which follows the first reply.
+            } else {
+                assert!(self.rows.is_empty(), "{line:?} interrupted the rows of a reply");
+                let is_event = line.starts_with(['[', '<', '*']) || line.starts_with("request ");
+                assert!(is_event, "not a line of the text encoding: {line:?}");
+                return Some(Some(Received::Event(line, Value::Null)));
+            }
+        }
+    }
+}
+
+/// The JSON lines encoding.
+#[derive(Default)]
+pub struct JsonCodec {
+    pending: PendingCommands,
+}
+
+impl Codec for JsonCodec {
+    fn encode_line(&mut self, line: &str) -> Vec<u8> {
+        let command = to_object(line);
+        self.encode_object(command)
+    }
+
+    fn encode_object(&mut self, command: Value) -> Vec<u8> {
+        format!("{}\n", self.pending.register(command)).into_bytes()
+    }
+
+    fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>> {
+        let Some(line) = socket.line_within(timeout)? else { return Some(None) };
+        Some(Some(self.pending.decode(line.as_bytes())))
+    }
+}
+
+/// The length-prefixed frame encoding.
+#[derive(Default)]
+pub struct FrameCodec {
+    pending: PendingCommands,
+}
+
+impl Codec for FrameCodec {
+    fn encode_line(&mut self, line: &str) -> Vec<u8> {
+        let command = to_object(line);
+        self.encode_object(command)
+    }
+
+    fn encode_object(&mut self, command: Value) -> Vec<u8> {
+        frame(self.pending.register(command).as_bytes())
+    }
+
+    fn receive(&mut self, socket: &mut Socket, timeout: Duration) -> Option<Option<Received>> {
+        Some(socket.frame_within(timeout)?.map(|body| self.pending.decode(&body)))
+    }
+}
+
+/// Prefixes `body` with its length.
+pub fn frame(body: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(body.len()).expect("frame is too long");
+    [&length.to_be_bytes(), body].concat()
+}
+
+/// The JSON commands that await a reply, with their IDs.
+#[derive(Default)]
+struct PendingCommands {
+    last_id: u64,
+    commands: VecDeque<(u64, Value)>,
+}
+
+impl PendingCommands {
+    /// Assigns the next ID to `command` and serializes it.
+    fn register(&mut self, mut command: Value) -> String {
+        self.last_id += 1;
+        self.commands.push_back((self.last_id, command.clone()));
+        command["id"] = json!(self.last_id);
+        command.to_string()
+    }
+
+    fn decode(&mut self, bytes: &[u8]) -> Received {
+        let raw_text = String::from_utf8_lossy(bytes);
+        let object: Value = serde_json::from_slice(bytes).unwrap_or_else(|e| panic!("{e}: {raw_text}"));
+        match Incoming::parse(bytes).unwrap_or_else(|e| panic!("{e}: {raw_text}")) {
+            Incoming::Reply { re, result } => {
+                assert!(raw_text.starts_with("{\"re\":"), "re is not the first key: {raw_text}");
+                let re = re.and_then(|raw| raw.get().parse::<u64>().ok());
+                // Replies to requests may arrive out of order. An error without an id belongs to no command.
+                let index = self.commands.iter().position(|(id, _)| Some(*id) == re);
+                let command = index.and_then(|index| self.commands.remove(index)).map(|(_, c)| c).unwrap_or_default();
+                let lines = match result {
+                    Ok(_) => render_ok(&command, &object["ok"]),
+                    Err(error) => {
+                        let mut out = Vec::new();
+                        text::push_error(&error, &mut out);
+                        to_lines(out)
+                    }
+                };
+                Received::Reply(lines, object)
+            }
+            Incoming::Event(event) => {
+                assert!(raw_text.starts_with("{\"event\":"), "event is not the first key: {raw_text}");
+                Received::Event(render_event(&event), object)
+            }
+        }
+    }
+}
+
+/// Converts a text command to the equivalent JSON object.
+pub fn to_object(line: &str) -> Value {
+    let (_, word, _) = text::split_command(line);
+    let mut object = Map::new();
+    object.insert("op".into(), json!(word));
+    // If the line does not parse, only `op` is sent, and the hub is expected to reject the command.
+    if let Ok(command) = text::parse(line) {
+        for (arg, value) in command.spec.args.iter().zip(command.values) {
+            let Some(Arg::Text(value)) = value else { continue };
+            let value = match (arg.kind, arg.name) {
+                (ArgKind::Words, _) => {
+                    json!(hubbub_shared::encoding::text::split_arguments(value).collect::<Vec<_>>())
+                }
+                (_, "limit" | "since" | "after" | "deadline_ms" | "in_flight" | "attempts") => {
+                    value.parse::<u64>().map_or(json!(value), |n| json!(n))
+                }
+                (_, "ack") => json!(value == "on"),
+                _ => json!(value),
+            };
+            object.insert(arg.name.into(), value);
+        }
+    }
+    Value::Object(object)
+}
+
+/// Renders an `ok` object as text lines. Summaries that exist only in the text encoding, such as
+/// `created ops`, are omitted.
+fn render_ok(command: &Value, ok: &Value) -> Vec<String> {
+    let op = command["op"].as_str().and_then(CommandSpec::find).map(|v| v.name).unwrap_or_default();
+    if command.is_null() {
+        return vec!["ok".into()]; // The test wrote the command directly to the socket.
+    }
+
+    let argument = |key: &str| command[key].as_str().unwrap_or_default().to_owned();
+    let reply = match op {
+        "publish" => {
+            let mut out = Vec::new();
+            let channel = argument("channel");
+            let receivers = ok["subscribers"].as_u64().unwrap_or_else(|| panic!("no subscribers in {ok}"));
+            text::push_published(channel.trim_start_matches('#'), receivers, &mut out);
+            return to_lines(out);
+        }
+        "help" => Reply::Help(deserialize(ok)),
+        "hello" => Reply::Hello(Box::new(deserialize(ok))),
+        "name" => Reply::Name(deserialize(ok)),
+        "whoami" | "whois" => Reply::Whoami(Box::new(deserialize(ok))),
+        "ip" => Reply::Ip(deserialize(ok)),
+        "connected" => Reply::Connected(deserialize(ok)),
+        "clients" | "who" => Reply::Clients(deserialize(ok)),
+        "servers" => Reply::Servers(deserialize(ok)),
+        "channels" => Reply::Channels(deserialize(ok)),
+        "topic" => Reply::Topic(reply::TopicReply {
+            channel: argument("channel").trim_start_matches('#').to_owned(),
+            topic: deserialize(&ok["topic"]),
+            set_by: deserialize(&ok["set_by"]),
+            set_at: deserialize(&ok["set_at"]),
+        }),
+        "subscribe" | "unsubscribe" => Reply::Subscribed(reply::SubscribedReply {
+            position: None,
+            channels: deserialize(&ok["channels"]),
+            id: deserialize(&ok["id"]),
+            summary: if op == "subscribe" { "subscribed to" } else { "unsubscribed from" },
+        }),
+        "msg" => Reply::Msg(reply::MsgReply { delivered_to: deserialize(&ok["delivered_to"]), to: argument("to") }),
+        "history" => Reply::History(deserialize(ok)),
+        "group" if ok["retried"].is_number() => Reply::Retry(deserialize(ok)),
+        "import" => Reply::Import(deserialize(ok)),
+        "schedule" => Reply::Schedule(deserialize(ok)),
+        "schedules" => Reply::Schedules(deserialize(ok)),
+        "request" => {
+            Reply::Request(reply::RequestReply { service: argument("service"), data: deserialize(&ok["data"]) })
+        }
+        "services" => Reply::Services(deserialize(ok)),
+        "groups" => Reply::Groups(deserialize(ok)),
+        "retained" => Reply::Retained(deserialize(ok)),
+        "sessions" => Reply::Sessions(deserialize(ok)),
+        "access" if ok["allowed"].is_boolean() => Reply::Decision(deserialize(ok)),
+        "access" => Reply::Access(Box::new(deserialize(ok))),
+        "token" if ok["token"].is_string() => Reply::Token(deserialize(ok)),
+        "reverse" | "welcome" => Reply::Text(deserialize(ok)),
+        "ping" => Reply::Pong(deserialize(ok)),
+        "stats" => Reply::Stats(Box::new(deserialize(ok))),
+        _ => {
+            assert_eq!(ok, &json!({}), "unexpected reply shape for {op:?}");
+            Reply::Done(reply::Done { summary: String::new() })
+        }
+    };
+
+    let mut out = Vec::new();
+    text::push_ok(&reply, &mut out);
+    to_lines(out)
+}
+
+fn deserialize<T: serde::de::DeserializeOwned>(value: &Value) -> T {
+    // Through a string: raw values cannot be parsed from a `Value`.
+    serde_json::from_str(&value.to_string()).unwrap_or_else(|e| panic!("{e} in {value}"))
+}
+
+fn render_event(event: &event::Event) -> String {
+    let mut out = Vec::new();
+    match event {
+        event::Event::Message(m) => {
+            let message = MessageRef {
+                channel: &m.channel,
+                from: &m.from,
+                seq: m.seq,
+                id: m.id,
+                origin: &m.origin,
+                at: &m.at,
+                payload: Payload::Json(m.data.get()),
+                via: m.via.as_deref(),
+                headers: None,
+                reply: m.reply.as_deref(),
+            };
+            match &m.delivery {
+                Some(delivery) => text::push_job(&message, delivery, m.attempt, &mut out),
+                None => text::push_message(&message, &mut out),
+            }
+        }
+        event::Event::Direct(d) => text::push_direct(
+            &DirectRef { from: &d.from, origin: &d.origin, at: &d.at, payload: Payload::Json(d.data.get()) },
+            &mut out,
+        ),
+        event::Event::Request(r) => {
+            text::push_request(&r.request_id, &r.service, &r.from, Payload::Json(r.data.get()), &mut out)
+        }
+        event::Event::Notice(n) => text::push_notice(&n.message, &mut out),
+        event::Event::Closing(c) => text::push_closing(&c.error, &mut out),
+        event::Event::Ping => text::push_notice("ping", &mut out),
+        event::Event::Unknown(name) => panic!("unknown event: {name}"),
+    }
+    to_lines(out).remove(0)
+}
+
+fn to_lines(bytes: Vec<u8>) -> Vec<String> {
+    String::from_utf8(bytes).expect("invalid UTF-8").lines().map(str::to_owned).collect()
+}
+
+/// Collects the rows of the form `key: value` into a map.
+pub fn fields(rows: &[String]) -> BTreeMap<String, String> {
+    rows.iter()
+        .filter_map(|row| row.trim_start().split_once(": "))
+        .map(|(key, value)| (key.to_owned(), value.to_owned()))
+        .collect()
+}
+
+/// Parses a line of the form `error code: message`.
+pub fn parse_error(line: &str) -> Option<ProtocolError> {
+    let (code, message) = line.strip_prefix("error ")?.split_once(": ")?;
+    serde_json::from_value(json!({"code": code, "message": message})).ok()
+}

@@ -1,0 +1,261 @@
+//! Runs third-party client libraries through a common scenario on a two-server cluster with TLS and
+//! accounts.
+//!
+//! Each client prints one line per step. Some lines prompt the test to act, for example to kill a
+//! server.
+
+use crate::PORTS;
+use async_nats::service::ServiceExt;
+use async_nats::{ConnectErrorKind, ConnectOptions, Event, HeaderMap};
+use futures::StreamExt;
+use hubbub_tests::client::brokers::Nats;
+use hubbub_tests::process::third_party::{node, program, python};
+use hubbub_tests::{wait, Cluster, Encoding, Program};
+use std::io::Write;
+
+struct Fixture {
+    cluster: Cluster,
+    certificate: String,
+    _dir: tempfile::TempDir,
+}
+
+fn start_fixture() -> Fixture {
+    let dir = tempfile::tempdir().unwrap();
+    let generated = rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap();
+    let [certificate, key] =
+        ["cert.pem", "key.pem"].map(|name| dir.path().join(name).display().to_string());
+    std::fs::write(&certificate, generated.cert.pem()).unwrap();
+    std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
+    let tls = ["--tls-cert", &certificate, "--tls-key", &key].map(str::to_owned);
+
+    let cluster = Cluster::with(2, move |_, hub| hub.args(PORTS).args(tls.clone()));
+    cluster.wait_joined();
+    let mut admin = cluster.hub(0).operator();
+    admin.call("account add root role=admin").ok();
+    // The harness lists the servers anonymously, which needs at least one permission.
+    admin.call("allow everyone lobby read").ok();
+    admin.call("deny everyone >").ok();
+    let permissions = ["team.>", "_INBOX.>", "%24SRV.>", "service:>"]
+        .map(|subject| format!("read-write={subject}"))
+        .join(",");
+    admin.call(&format!("account add ann can={permissions} correct-horse")).ok();
+    cluster.wait_joined();
+    cluster.client(1, Encoding::Text).call("login ann correct-horse").ok();
+    Fixture { cluster, certificate, _dir: dir }
+}
+
+fn run_mqtt_scenario(start: fn(&str, &[&str]) -> Option<Program>, script: &str) {
+    let Fixture { cluster, certificate, .. } = &mut start_fixture();
+    let ports = [cluster.hub(0).addr(), cluster.hub(1).port("mqtt")].map(|addr| addr.port().to_string());
+    let Some(mut library) = start(script, &[certificate, &ports[0], &ports[1]]) else { return };
+    let mut input = library.stdin();
+    let expected_lines = "wrong password 135|closed 135 135|team/state on 1 1|team/t 21 0 0|team/t 21 1 0|team/t 21 2 0|team/ask/t ? 0 0|\
+                team/answer 22 0 0|team/will gone 1 0|restart|session true|team/missed restart 1 0|kill|session true|team/missed kill 1 0";
+    for expected in expected_lines.split('|') {
+        let Some(line) = library.line() else { panic!("{}", library.finish().stderr) };
+        assert_eq!(line, expected);
+        if !matches!(expected, "restart" | "kill") {
+            continue;
+        }
+
+        let mut admin = cluster.hub(0).operator();
+        let is_mqtt = |client: &serde_json::Value| client["encoding"] == "mqtt";
+        wait::until("the MQTT client to disconnect", || {
+            (!admin.call("clients").json()["clients"].as_array()?.iter().any(is_mqtt)).then_some(())
+        });
+        let headers = serde_json::json!({"mqtt-qos": "1"});
+        admin.call_json(serde_json::json!({"op": "publish", "channel": "team.missed", "data": line, "headers": headers})).ok();
+        // A native publish is acknowledged before the session's copy is stored.
+        let has_stored =
+            |session: &serde_json::Value| session["expires_at"].is_string() && session["queued"] == 1;
+        wait::until("the message to be stored", || {
+            admin.call("sessions").json()["sessions"].as_array()?.iter().any(has_stored).then_some(())
+        });
+
+        cluster.wait_joined();
+        if line == "restart" {
+            cluster.terminate(0);
+            cluster.restart_in_place(0);
+            cluster.wait_joined();
+        } else {
+            cluster.kill(0);
+        }
+        writeln!(input).unwrap();
+    }
+}
+
+#[test]
+fn paho_completes_scenario() {
+    run_mqtt_scenario(python, "tour_paho.py");
+}
+
+#[test]
+fn npm_mqtt_completes_scenario() {
+    run_mqtt_scenario(node, "tour_mqtt.js");
+}
+
+#[test]
+fn mosquitto_tools_complete_scenario() {
+    let Fixture { cluster, certificate, .. } = &mut start_fixture();
+    let spawn = |cluster: &Cluster, index: usize, line: &str| {
+        let mut words = line.split(' ');
+        let mut tool = program(words.next()?)?;
+        tool.args([
+            "--cafile",
+            certificate,
+            "-p",
+            &cluster.hub(index).port("mqtt").port().to_string(),
+            "-u",
+            "ann",
+        ]);
+        tool.args(["-P", "correct-horse"]).args(words);
+        Some(Program::start(tool))
+    };
+    let Some(wrong) = spawn(cluster, 0, "mosquitto_pub -P wrong -t team/t -m x") else { return };
+    let run_to_exit = |cluster: &Cluster, index, line| spawn(cluster, index, line).unwrap().finish();
+    assert!(wrong.finish().stderr.contains("not authorised"));
+    assert!(run_to_exit(cluster, 0, "mosquitto_sub -t secret/#").stderr.contains("denied"));
+    run_to_exit(cluster, 0, "mosquitto_pub -t team/state -m on -r -q 1").ok();
+
+    let line = "mosquitto_sub -V 5 -t $share/g/team/ask -t team/state -F %R:%p --will-topic team/will --will-payload gone";
+    let mut sensor = spawn(cluster, 1, line).unwrap();
+    assert_eq!(sensor.expect_line(), ":on");
+    let requester = spawn(cluster, 0, "mosquitto_rr -t team/ask -e team/answer -m ?").unwrap();
+    assert_eq!(sensor.expect_line(), "team/answer:?");
+    run_to_exit(cluster, 1, "mosquitto_pub -t team/answer -m 22").ok();
+    assert_eq!(requester.finish().ok().trim(), "22");
+    let mut watcher = spawn(cluster, 0, "mosquitto_sub -t team/+").unwrap();
+    assert_eq!(watcher.expect_line(), "on");
+    drop(sensor);
+    assert_eq!(watcher.expect_line(), "gone");
+
+    run_to_exit(cluster, 0, "mosquitto_sub -c -i app -q 2 -t team/t/# -E").ok();
+    cluster.terminate(0);
+    cluster.restart(0);
+    cluster.wait_joined();
+    run_to_exit(cluster, 0, "mosquitto_pub -t team/t -m 1 -q 1").ok();
+    run_to_exit(cluster, 0, "mosquitto_pub -t team/t/a -m 2 -q 2").ok();
+    cluster.wait_joined();
+    cluster.kill(0);
+    assert_eq!(
+        run_to_exit(cluster, 1, "mosquitto_sub -c -i app -t team/none -C 2 -F %t:%p:%q").ok().trim(),
+        "team/t:1:1\nteam/t/a:2:2"
+    );
+}
+
+/// `start` launches the client, given the certificate's path and the port, and returns a closure
+/// that reads its next line.
+fn run_nats_scenario<L: FnMut() -> String>(start: impl FnOnce(&str, &str) -> Option<L>) {
+    let Fixture { cluster, certificate, .. } = &mut start_fixture();
+    let mut service = hubbub_tests::process::program::hubbub_command();
+    service
+        .env("HUBBUB_TOKEN", cluster.hub(1).token())
+        .args(["--server", &cluster.hub(1).addr().to_string()]);
+    service.args(["serve", "upper", "--exec", "tr a-z A-Z"]);
+    let mut service = Program::start(service);
+    service.wait_for_stderr("serving upper");
+    wait::until("the other server in INFO", || {
+        Nats::connect(cluster.hub(0), "").info["connect_urls"].get(1).cloned()
+    });
+
+    let Some(mut next_line) = start(certificate, &cluster.hub(0).port("nats").port().to_string()) else { return };
+    let mut admin = cluster.hub(1).operator();
+    for expected in "wrong password|closed|team.t 21 C|team.t 21 C|hihi|HI|call|kill|moved|welcome".split('|')
+    {
+        assert_eq!(next_line(), expected);
+        match expected {
+            "call" => assert_eq!(admin.call("request team.do.twice ho").json()["data"], "hoho"),
+            "kill" => cluster.kill(0),
+            "moved" => drop(admin.call("publish team.news welcome")),
+            _ => {}
+        }
+    }
+}
+
+fn line_reader(mut script: Program) -> impl FnMut() -> String {
+    move || script.line().unwrap_or_else(|| script.wait_for_stderr("rror"))
+}
+
+#[test]
+fn nats_py_completes_scenario() {
+    run_nats_scenario(|certificate, port| python("tour_nats.py", &[certificate, port]).map(line_reader));
+}
+
+#[test]
+fn npm_nats_completes_scenario() {
+    run_nats_scenario(|certificate, port| node("tour_nats.js", &[certificate, port]).map(line_reader));
+}
+
+#[test]
+fn async_nats_completes_scenario() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    run_nats_scenario(|certificate, port| {
+        let (sender, lines) = std::sync::mpsc::channel();
+        runtime.spawn(run_async_nats_client(
+            certificate.to_owned(),
+            format!("tls://localhost:{port}"),
+            move |line| sender.send(line.to_owned()).unwrap(),
+        ));
+        Some(move || lines.recv_timeout(wait::DEFAULT_TIMEOUT).unwrap())
+    });
+}
+
+async fn run_async_nats_client(certificate: String, url: String, report: impl Fn(&str)) {
+    let login = |password: &str| {
+        ConnectOptions::with_user_and_password("ann".into(), password.into())
+            .add_root_certificates((&certificate).into())
+    };
+    assert_eq!(
+        login("wrong").connect(&url).await.unwrap_err().kind(),
+        ConnectErrorKind::AuthorizationViolation
+    );
+    report("wrong password");
+
+    let (event_sender, mut events) = futures::channel::mpsc::unbounded();
+    let options = login("correct-horse").event_callback(move |event| {
+        let _ = event_sender.unbounded_send(event);
+        async {}
+    });
+    let client = options.connect(&url).await.unwrap();
+    client.publish("secret", "".into()).await.unwrap();
+    while !events.next().await.unwrap().to_string().contains("secret") {}
+    report("closed");
+
+    let mut subs = [
+        client.subscribe("team.*").await.unwrap(),
+        client.queue_subscribe("team.t", "g".into()).await.unwrap(),
+    ];
+    let mut headers = HeaderMap::new();
+    headers.insert("unit", "C");
+    client.publish_with_headers("team.t", headers, "21".into()).await.unwrap();
+    for sub in &mut subs {
+        let message = sub.next().await.unwrap();
+        report(&format!(
+            "{} {} {}",
+            message.subject,
+            message.payload.escape_ascii(),
+            message.headers.unwrap().get("unit").unwrap()
+        ));
+    }
+
+    let service = client.service_builder().start("twice", "1.0.0").await.unwrap();
+    tokio::spawn(service.endpoint("team.do.twice").await.unwrap().for_each(|request| async move {
+        request.respond(Ok(request.message.payload.repeat(2).into())).await.unwrap();
+    }));
+    let call = async |subject: &'static str| client.request(subject, "hi".into()).await.unwrap().payload;
+    for subject in ["team.do.twice", "upper"] {
+        let response = call(subject).await;
+        report(&String::from_utf8_lossy(&response));
+    }
+    let stats: async_nats::service::Stats = serde_json::from_slice(&call("$SRV.STATS.upper").await).unwrap();
+    let info: async_nats::service::Info = serde_json::from_slice(&call("$SRV.INFO.upper").await).unwrap();
+    assert_eq!((stats.endpoints[0].requests, &*info.endpoints[0].subject), (1, "upper"));
+
+    report("call");
+    report("kill");
+    while events.next().await != Some(Event::Connected) {}
+    call("upper").await;
+    report("moved");
+    let message = subs[0].next().await.unwrap();
+    report(&String::from_utf8_lossy(&message.payload));
+}

@@ -1,0 +1,6 @@
+//! The `hubbub legacy` subcommands.
+
+pub(crate) mod progress;
+pub(crate) mod blob;
+pub(crate) mod points;
+

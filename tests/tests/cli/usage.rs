@@ -1,0 +1,254 @@
+//! Help output, and the exit codes for usage errors, rejections, connection failures and timeouts.
+
+use hubbub_tests::process::program::hubbub_command;
+use hubbub_tests::{hub, hubbub, Encoding, Finished, Hub, ClosedPort, Program};
+use std::net::TcpListener;
+
+/// Runs `hubbub` without a default `--server` argument.
+fn run(args: &[&str]) -> Finished {
+    let mut command = hubbub_command();
+    command.args(args);
+    Program::start(command).finish()
+}
+
+/// The `--timeout` of commands that retry a refused connection. It also limits each attempt, and an attempt that
+/// times out exits with 4 instead of 3. The backoff gives up after 700 ms.
+const RETRY_TIMEOUT: &str = "1500ms";
+
+const SUBCOMMANDS: &[&str] = &[
+    "pub",
+    "sub",
+    "msg",
+    "request",
+    "serve",
+    "clients",
+    "servers",
+    "channels",
+    "who",
+    "services",
+    "history",
+    "schedules",
+    "import",
+    "whois",
+    "stats",
+    "create",
+    "delete",
+    "topic",
+    "reverse",
+    "welcome",
+    "ping",
+    "bench",
+    "drain",
+    "completions",
+    "man",
+    "legacy",
+    "mqtt",
+    "groups",
+    "login",
+    "logout",
+    "access",
+    "allow",
+    "deny",
+    "account",
+    "token",
+    "kick",
+    "ban",
+    "unban",
+];
+
+#[test]
+fn help_lists_every_subcommand_with_examples() {
+    let help = run(&["--help"]);
+    let commands = help.ok().lines().skip_while(|line| *line != "Messaging:").take_while(|line| !line.is_empty());
+    // Some subcommands share a row, such as `create, delete`.
+    let names = commands.filter_map(|line| line.strip_prefix("  ")?.split("  ").next());
+    let names: Vec<&str> = names.flat_map(|names| names.split(", ")).collect();
+    for name in SUBCOMMANDS {
+        assert!(names.contains(name), "--help does not list {name}");
+        let subcommand_help = run(&[name, "--help"]);
+        assert!(subcommand_help.ok().contains(&format!("hubbub {name}")), "{name} --help has no example");
+    }
+    for name in names {
+        assert!(SUBCOMMANDS.contains(&name), "{name} is missing from SUBCOMMANDS");
+    }
+
+    assert!(help.ok().contains("HUBBUB_SERVER") && help.ok().contains("Exit codes"));
+    assert!(run(&["--version"]).ok().starts_with("hubbub "));
+    for shell in ["bash", "zsh", "fish"] {
+        assert!(run(&["completions", shell]).ok().contains("hubbub"));
+    }
+
+    assert!(run(&["man"]).ok().starts_with(".ie") || run(&["man"]).ok().contains(".TH"));
+    assert!(run(&["man", "pub"]).ok().contains("pub"));
+    let dir = tempfile::tempdir().unwrap();
+    run(&["man", "--dir", dir.path().to_str().unwrap()]).ok();
+    for name in SUBCOMMANDS {
+        assert!(dir.path().join(format!("hubbub-{name}.1")).exists(), "{name} has no man page");
+    }
+}
+
+#[test]
+fn usage_error_exits_2_without_connecting() {
+    for args in [
+        &["pubb"][..],
+        &["pub"],
+        &["sub"],
+        &["sub", "ops", "--count", "0"],
+        &["sub", "ops", "--parallel", "2"],
+        &["serve", "x"],
+        &["request"],
+        &["pub", "ops", "{", "--json"],
+        &["pub", "ops", "x", "--header", "novalue"],
+        &["--timeout", "soon", "ping"],
+        &["ping", "--count", "0"],
+        &["reverse"],
+        &["clients", "bob", "open"],
+        &["blob"],
+        &["blob", "factor", "seven"],
+        &["blob", "palindrome"],
+        &["blob", "busy", "--clients", "0"],
+        &["blob", "start", "--hubbubd", "/nonexistent"],
+        &["points", "--at-once", "5"],
+        &["points", "--clients", "0"],
+    ] {
+        let failed = run(args);
+        assert!(failed.failed(2).len() > 10, "{args:?}: {failed:?}");
+        assert_eq!(failed.stdout, "", "{args:?}");
+    }
+}
+
+#[test]
+fn rejection_exits_1_and_prints_error_code() {
+    let hub = Hub::start();
+    for (args, code) in [
+        (&["pub", "a..b", "x"][..], "bad-channel"),
+        (&["sub", "a*"], "bad-channel"),
+        (&["msg", "nobody", "x"], "no-such-client"),
+        (&["whois", "nobody"], "no-such-client"),
+        (&["who", "nope"], "no-such-channel"),
+        (&["history", "nope"], "no-such-channel"),
+        (&["topic", "nope"], "no-such-channel"),
+        (&["channels", "op*"], "bad-channel"),
+        (&["request", "nope", "x"], "no-such-service"),
+        (&["serve", "reverse", "--exec", "true"], "not-allowed"),
+        (&["--name", "a b", "ping"], "bad-name"),
+        (&["--token", "wrong", "drain"], "not-allowed"),
+    ] {
+        let failed = hubbub(&hub, args);
+        assert!(failed.failed(1).contains(code), "{args:?}: {failed:?}");
+        assert_eq!(failed.stdout, "", "{args:?}");
+    }
+    let Some(_bob) = hub.remote_client(Encoding::Json, "bob") else { return };
+    assert!(hubbub(&hub, ["--name", "BOB", "ping"]).failed(1).contains("name-taken"));
+}
+
+#[test]
+fn connection_failure_exits_3_and_prints_address() {
+    let closed_port = ClosedPort::reserve();
+    let addr = closed_port.addr().to_string();
+    for args in [
+        &["ping"][..],
+        &["pub", "ops", "x", "--timeout", RETRY_TIMEOUT],
+        &["msg", "bob", "x", "--timeout", RETRY_TIMEOUT],
+        &["sub", "ops"],
+        &["clients"],
+        &["serve", "x", "--exec", "true"],
+    ] {
+        let failed = run(&[&["--server", &addr], args].concat());
+        assert!(failed.failed(3).contains(&addr), "{args:?}: {failed:?}");
+    }
+}
+
+#[test]
+fn timeout_exits_4() {
+    let hub = Hub::start();
+    let mut provider = hub.client(Encoding::Json);
+    provider.call("serve slow").ok();
+    hubbub(&hub, ["request", "slow", "x", "--timeout", "200ms"]).failed(4);
+    hubbub(&hub, ["sub", "ops", "--timeout", "200ms"]).failed(4);
+    // This listener accepts connections but never responds.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = silent.local_addr().unwrap().to_string();
+    run(&["--server", &addr, "--timeout", "300ms", "ping"]).failed(4);
+}
+
+#[test]
+fn foreign_protocol_fails_without_panic() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addr = listener.local_addr().unwrap().to_string();
+    let server = std::thread::spawn(move || {
+        use std::io::Write;
+        let (mut stream, _) = listener.accept().unwrap();
+        stream.write_all(b"SSH-2.0-OpenSSH_9.2\r\n").unwrap();
+    });
+    let failed = run(&["--server", &addr, "--timeout", "2s", "ping"]);
+    assert!(failed.code == Some(3) || failed.code == Some(4), "{failed:?}");
+    assert!(!failed.stderr.contains("panicked"), "{failed:?}");
+    server.join().unwrap();
+}
+
+#[test]
+fn hubbub_server_variable_accepts_several_addresses() {
+    let hub = Hub::start();
+    let closed_port = ClosedPort::reserve();
+    let dead = closed_port.addr();
+    let mut command = hubbub_command();
+    command.env("HUBBUB_SERVER", format!("{dead},{}", hub.addr())).args(["ping", "--count", "1"]);
+    let finished = Program::start(command).finish();
+    assert!(finished.ok().starts_with("pong from "), "{finished:?}");
+}
+
+#[test]
+fn broken_pipe_exits_silently() {
+    let hub = Hub::start();
+    let mut shell = std::process::Command::new("sh");
+    let script = format!(
+        "'{}' --server {} ping --count 50 --interval 0 | head -n 1; exit 0",
+        hubbub_tests::process::binaries::hubbub().display(),
+        hub.addr()
+    );
+    shell.arg("-c").arg(script);
+    let finished = Program::start(shell).finish();
+    assert_eq!(finished.ok().lines().count(), 1);
+    assert_eq!(finished.stderr, "");
+}
+
+#[test]
+fn operator_authenticates_with_token_from_data_directory() {
+    let hub = Hub::start();
+    let data = hub.data_dir().to_str().unwrap().to_owned();
+    hubbub(&hub, ["welcome", "--scope=server", "maintenance", "at", "noon", "--data-dir", &data]).ok();
+    assert!(hubbub(&hub, ["welcome", "--scope=server"]).ok().contains("maintenance at noon"));
+
+    // Only operators can delete a channel that another client created.
+    hubbub(&hub, ["create", "old"]).ok();
+    assert_eq!(hubbub(&hub, ["delete", "old", "--data-dir", &data]).ok(), "deleted old\n");
+    assert_eq!(hubbub(&hub, ["channels"]).ok(), "");
+
+    let empty_dir = tempfile::tempdir().unwrap();
+    let failed = hubbub(&hub, ["drain", "--data-dir", empty_dir.path().to_str().unwrap()]);
+    assert!(failed.failed(2).contains("operator.token"));
+
+    let mut drained = hub::builder().start();
+    hubbub(&drained, ["drain", "--deadline", "1s", "--token", &drained.token()]).ok();
+    assert_eq!(drained.wait_exit().code(), Some(0));
+    let mut stopped = hub::builder().start();
+    hubbub(&stopped, ["shutdown", "--data-dir", stopped.data_dir().to_str().unwrap()]).ok();
+    assert_eq!(stopped.wait_exit().code(), Some(0));
+}
+
+#[test]
+fn full_and_unreachable_servers_give_different_errors() {
+    let hub = hub::builder().args(["--max-clients", "1"]).start();
+    let _only = hub.client(Encoding::Text);
+    assert!(hubbub(&hub, ["pub", "ops", "hi"])
+        .failed(1)
+        .starts_with("hubbub: too-many: this server is full"));
+
+    let closed_port = ClosedPort::reserve();
+    let finished = run(&["--server", &closed_port.addr().to_string(), "pub", "ops", "hi", "-t", RETRY_TIMEOUT]);
+    assert!(
+        finished.failed(3).contains("Connection refused") && finished.stderr.contains("; "),
+        "{finished:?}"
+    );
+}

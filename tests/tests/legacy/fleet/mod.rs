@@ -1,0 +1,6 @@
+//! The fleet protocol: its coordinator, test client and demo.
+
+pub(crate) mod coordinator;
+pub(crate) mod client;
+pub(crate) mod demo;
+

@@ -1,0 +1,6 @@
+//! Server options, logs and operator commands.
+
+pub(crate) mod logs;
+pub(crate) mod operator;
+pub(crate) mod options;
+

@@ -1,0 +1,5 @@
+//! Built-in services, and services that clients provide.
+
+pub(crate) mod builtin;
+pub(crate) mod providers;
+

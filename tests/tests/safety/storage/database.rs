@@ -1,0 +1,280 @@
+//! A server never starts without its access records, and its data files are private.
+
+use crate::fixture::{login, token, try_login, with_admin, PASSWORD};
+use hubbub_tests::environment::storage::Backend;
+use hubbub_tests::hub::{self, Builder};
+use hubbub_tests::{on_every_store, Storage, Encoding, Hub};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+on_every_store!(
+    invalid_access_record_prevents_startup,
+    corrupt_row_prevents_startup,
+    emptied_access_tables_prevent_startup,
+    disabling_database_does_not_bypass_accounts,
+    tombstones_do_not_displace_rules,
+    orphaned_rule_still_denies_anonymous_access,
+);
+
+/// Creates a hub that denies anonymous access, stops it, and returns an admin's token.
+fn create_restricted_hub(disk: &Storage) -> String {
+    let mut hub = disk.hub().start();
+    let mut operator = hub.operator();
+    for line in ["account add ann role=admin", "deny everyone >", "publish ops needle"] {
+        operator.call(line).ok();
+    }
+    let token = operator.call("token create ann").json()["token"].as_str().unwrap().to_owned();
+    drop(operator);
+    hub.terminate();
+    assert!(hub.wait_exit().success());
+    token
+}
+
+#[track_caller]
+fn assert_requires_login(hub: &Hub, token: &str) {
+    let mut client = hub.client(Encoding::Json);
+    assert_eq!(client.call("subscribe ops").code(), "not-allowed");
+    client.call(&format!("login {token}")).ok();
+}
+
+/// Asserts that startup fails with `hint`, and fails again when retried, as by a service manager.
+#[track_caller]
+fn assert_startup_fails(server: impl Fn() -> Builder, hint: &str) {
+    for _ in 0..2 {
+        let log = server().try_start().err().expect("startup should fail");
+        assert!(log.starts_with("exit status: 1") && log.contains(hint), "{log}");
+    }
+}
+
+fn remove_sqlite_files(directory: &Path) {
+    for entry in fs::read_dir(directory).unwrap().map(Result::unwrap) {
+        if entry.file_name().to_string_lossy().starts_with("hubbub.db") {
+            fs::remove_file(entry.path()).unwrap();
+        }
+    }
+}
+
+#[test]
+fn corrupt_or_missing_file_prevents_startup_until_resolved() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    let token = create_restricted_hub(&disk);
+    let file = disk.path().join("hubbub.db");
+    let backup = fs::read(&file).unwrap();
+    let mut bad_page = backup.clone();
+    let page = backup.windows(6).position(|bytes| bytes == b"needle").unwrap() / 4096 * 4096;
+    bad_page[page..page + 8].fill(0xff);
+
+    for content in [&bad_page[..], &backup[..backup.len() / 2], b"not a database", b""] {
+        fs::write(&file, content).unwrap();
+        assert_startup_fails(|| disk.hub(), "restore a backup");
+        assert!(fs::read(&file).unwrap() == content, "the damaged file was modified");
+    }
+    remove_sqlite_files(disk.path());
+    assert_startup_fails(|| disk.hub(), "missing");
+
+    fs::write(&file, backup).unwrap();
+    assert_requires_login(&disk.hub().start(), &token);
+
+    remove_sqlite_files(disk.path());
+    assert_startup_fails(|| disk.hub(), "missing");
+    fs::remove_file(disk.path().join("store")).unwrap();
+    disk.hub().start().client(Encoding::Json).call("subscribe ops").ok();
+}
+
+#[test]
+fn accounts_and_revocations_survive_wal_loss() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    let hub = disk.hub().start();
+    let mut operator = with_admin(&hub);
+    let [valid, revoked] = [(); 2].map(|()| token(&mut operator, "ann"));
+    operator.call(&format!("token delete {revoked}")).ok();
+    hub.kill();
+    fs::remove_file(disk.path().join("hubbub.db-wal")).unwrap();
+
+    let hub = disk.hub().start();
+    assert_requires_login(&hub, &valid);
+    assert!(try_login(&hub, &revoked).is_none());
+}
+
+#[test]
+fn logout_survives_wal_loss() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    let hub = disk.hub().start();
+    let mut operator = with_admin(&hub);
+    operator.call(&format!("account change ann {PASSWORD}")).ok();
+    let session = token(&mut login(&hub, &format!("ann {PASSWORD}")), "ann");
+    // This checkpoints the token.
+    operator.call("allow everyone public read").ok();
+    let mut client = login(&hub, &session);
+    client.send(&format!("token delete {session}"));
+    client.expect_close("not-allowed");
+    // Commits are ordered, so this waits for the logout to commit. Creating a token does not
+    // trigger a checkpoint.
+    token(&mut operator, "ann");
+    hub.kill();
+    fs::remove_file(disk.path().join("hubbub.db-wal")).unwrap();
+
+    assert!(try_login(&disk.hub().start(), &session).is_none());
+}
+
+#[test]
+fn rows_lost_in_salvage_fail_check_and_startup() {
+    for (loss, remedy) in [
+        ("DELETE FROM channel", "DELETE FROM message WHERE channel NOT IN (SELECT id FROM channel)"),
+        ("DELETE FROM hub", "INSERT INTO hub (origin) VALUES ('hub-repaired')"),
+    ] {
+        let disk = Backend::Sqlite.storage().unwrap();
+        let token = create_restricted_hub(&disk);
+        disk.sql(loss);
+        let mut check = std::process::Command::new(hubbub_tests::process::binaries::hubbubd());
+        check.args(["check", "--database", "--data-dir"]).arg(disk.path());
+        let report = hubbub_tests::Program::start(check).finish();
+        assert!(report.code == Some(1) && report.stdout.contains(remedy), "{report:?}");
+
+        assert_startup_fails(|| disk.hub(), remedy);
+        disk.sql(remedy);
+        assert_requires_login(&disk.hub().start(), &token);
+    }
+}
+
+#[test]
+fn data_directory_without_marker_is_protected() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    create_restricted_hub(&disk);
+    fs::remove_file(disk.path().join("store")).unwrap();
+    assert_startup_fails(|| disk.hub().args(["--store=memory"]), "has accounts");
+    fs::remove_file(disk.path().join("hubbub.db")).unwrap();
+    assert_startup_fails(|| disk.hub(), "missing");
+}
+
+#[test]
+fn omitted_or_emptied_postgres_prevents_startup() {
+    let Some(disk) = Backend::Postgres.storage() else { return };
+    let token = create_restricted_hub(&disk);
+    assert_startup_fails(|| hub::builder().data_dir(disk.path()), "start it with --store");
+
+    disk.sql("ALTER SCHEMA hubbub RENAME TO backup");
+    assert_startup_fails(|| disk.hub(), "pg_dump");
+    disk.sql("ALTER SCHEMA backup RENAME TO hubbub");
+    assert_requires_login(&disk.hub().start(), &token);
+
+    let empty = disk.new_like();
+    fs::remove_file(disk.path().join("store")).unwrap();
+    empty.hub().data_dir(disk.path()).start().client(Encoding::Json).call("subscribe ops").ok();
+}
+
+#[test]
+fn switching_to_postgres_requires_migration() {
+    let Some(postgres) = Backend::Postgres.storage() else { return };
+    let disk = Backend::Sqlite.storage().unwrap();
+    let token = create_restricted_hub(&disk);
+    assert_startup_fails(|| postgres.hub().data_dir(disk.path()), "hubbubd migrate --to");
+    assert_requires_login(&disk.hub().start(), &token);
+}
+
+fn invalid_access_record_prevents_startup(disk: &Storage) {
+    let token = create_restricted_hub(disk);
+    for (key, entry) in [
+        ("rule/everyone/hr", r#"{"Rule":"nome"}"#),
+        ("rule/everyone/hr", r#""Used""#),
+        ("rule/everyone/h..r", r#"{"Rule":"none"}"#),
+        ("token/a", r#"{"Token":{"account":"ann","hash":"","label":"","cam":[]}}"#),
+        ("rume/everyone/hr", r#"{"Rule":"none"}"#),
+    ] {
+        disk.sql(&format!("INSERT INTO access VALUES ('{key}', 1, '{entry}')"));
+        assert_startup_fails(|| disk.hub(), key);
+        disk.sql(&format!("DELETE FROM access WHERE key = '{key}'"));
+    }
+    assert_requires_login(&disk.hub().start(), &token);
+}
+
+fn corrupt_row_prevents_startup(disk: &Storage) {
+    let token = create_restricted_hub(disk);
+    for (table, column, bad, good) in [
+        ("acl_rule", "access", "'nome'", "'none'"),
+        ("acl_rule", "subject", "'h..r'", "'>'"),
+        ("account", "role", "'admim'", "'admin'"),
+        ("token", "can", "'[\"raed=x\"]'", "NULL"),
+    ] {
+        disk.sql(&format!("UPDATE {table} SET {column} = {bad}"));
+        assert_startup_fails(|| disk.hub(), &format!("in table {table} is damaged"));
+        disk.sql(&format!("UPDATE {table} SET {column} = {good}"));
+    }
+    assert_requires_login(&disk.hub().start(), &token);
+}
+
+fn emptied_access_tables_prevent_startup(disk: &Storage) {
+    create_restricted_hub(disk);
+    for table in ["token", "acl_rule", "account", "account_name"] {
+        disk.sql(&format!("DELETE FROM {table}"));
+    }
+    assert_startup_fails(|| disk.hub(), "lost its accounts");
+    disk.sql("DELETE FROM acl_state");
+    assert_startup_fails(|| disk.hub(), "lost its accounts");
+}
+
+fn orphaned_rule_still_denies_anonymous_access(disk: &Storage) {
+    create_restricted_hub(disk);
+    disk.sql("DELETE FROM account");
+    disk.sql("DELETE FROM account_name");
+    disk.sql("UPDATE acl_rule SET who = 'ann', subject = 'hr'");
+    assert_eq!(disk.hub().start().client(Encoding::Json).call("subscribe ops").code(), "not-allowed");
+}
+
+fn disabling_database_does_not_bypass_accounts(disk: &Storage) {
+    let token = create_restricted_hub(disk);
+    assert_startup_fails(|| hub::builder().data_dir(disk.path()).args(["--store=memory"]), "accounts");
+    assert_requires_login(&disk.hub().start(), &token);
+}
+
+fn tombstones_do_not_displace_rules(disk: &Storage) {
+    let token = create_restricted_hub(disk);
+    disk.sql(
+        "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < 100000)
+         INSERT INTO access SELECT 'ban/user' || n, 1, NULL FROM numbers",
+    );
+    assert_requires_login(&disk.hub().start(), &token);
+}
+
+#[test]
+fn data_files_are_private_in_existing_directory() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    let make_public =
+        |name: &str| fs::set_permissions(disk.path().join(name), Permissions::from_mode(0o755)).unwrap();
+    make_public(".");
+
+    // The first start creates the files; the second finds them world-readable.
+    for _ in 0..2 {
+        let server = disk.hub().wrapper(["sh", "-c", "umask 0; exec \"$@\"", "sh"]);
+        let hub = server.args(["--tls", "self-signed"]).start();
+        hub.http("PUT /ops", &["Filename: a.txt"], "secret").ok();
+        hub.kill();
+        for name in [
+            "hubbub.db",
+            "hubbub.db-wal",
+            "hubbub.db-shm",
+            "hubbub.db.lock",
+            "store",
+            "tls-key.pem",
+            "operator.token",
+        ] {
+            assert_eq!(
+                fs::metadata(disk.path().join(name)).unwrap().permissions().mode() & 0o077,
+                0,
+                "{name}"
+            );
+            make_public(name);
+        }
+    }
+}
+
+#[test]
+fn new_local_server_loads_accounts_before_linking() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    let token = create_restricted_hub(&disk);
+    let alpha = disk.hub().start();
+    alpha.pause();
+
+    assert_requires_login(&hub::builder().name("beta").run_dir(alpha.run_dir()).start(), &token);
+}

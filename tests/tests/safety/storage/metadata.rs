@@ -1,0 +1,153 @@
+//! Channel metadata changes are committed before the reply, and the database is authoritative for
+//! every server.
+
+use crate::fixture::{account, history, login, token, with_admin};
+use hubbub_store::repository::channels::{self, Metadata};
+use hubbub_store::{WriteIntent, Durability};
+use hubbub_tests::environment::storage::Backend;
+use hubbub_tests::{on_every_store, wait, Cluster, Storage, Hub};
+use serde_json::json;
+
+on_every_store!(
+    change_applies_on_every_server_before_reply,
+    unflushed_messages_do_not_survive_channel_recreation,
+    account_ownership_and_quota_survive_restart,
+    admins_are_notified_of_orphaned_channels,
+    stored_messages_of_uncached_channel_are_protected,
+);
+
+fn stop(mut hub: Hub) {
+    hub.terminate();
+    assert!(hub.wait_exit().success());
+}
+
+fn change_applies_on_every_server_before_reply(disk: &Storage) {
+    let store = disk.store_args();
+    let cluster = Cluster::with(2, move |_, builder| builder.args(store.clone()));
+    cluster.wait_joined();
+    let [mut admin, mut publisher] = [0, 1].map(|index| cluster.hub(index).operator());
+
+    // Durable messages carry the database's origin instead of the server's.
+    for (line, is_durable) in
+        [("create ops", false), ("create ops keep=1d", true), ("create ops keep=none", false)]
+    {
+        admin.call(line).ok();
+        let receipt = publisher.call("publish ops old");
+        assert_eq!(receipt.json()["origin"] != cluster.hub(1).origin(), is_durable, "{line}");
+    }
+    admin.call("topic ops deploys").ok();
+    assert_eq!(publisher.call("topic ops").json()["topic"], "deploys");
+
+    admin.call("delete ops").ok();
+    publisher.call("publish ops new").ok();
+    assert_eq!(publisher.call("topic ops").json()["topic"], "");
+    assert_eq!(history(&mut admin, "ops"), ["new"]);
+}
+
+fn unflushed_messages_do_not_survive_channel_recreation(disk: &Storage) {
+    let hub = disk.hub().start();
+    let mut client = hub.operator();
+    client.call("create ops first").ok();
+
+    // Simulate a peer that recreates the channel without an invalidation hint. Its lock prevents
+    // the message from being flushed first.
+    let mut database = disk.open("beta");
+    let intents = [WriteIntent { channel: "ops".to_owned(), keys: Vec::new() }];
+    let mut transaction = database.begin(Durability::Sync, &intents).unwrap();
+    client.call("publish ops old").ok();
+    channels::delete(&mut *transaction, "ops").unwrap();
+    channels::put(&mut *transaction, "ops", &Metadata { is_permanent: true, ..Metadata::default() }).unwrap();
+    transaction.commit().unwrap();
+
+    wait::until("the poll", || (client.call("topic ops").raw_json()["ok"]["topic"] == "").then_some(()));
+    wait::until("the history to be dropped", || {
+        (client.call("history ops").raw_json()["ok"]["messages"] == json!([])).then_some(())
+    });
+    client.call("publish ops new").ok();
+    drop(client);
+    stop(hub);
+    assert_eq!(disk.sql("SELECT message FROM history WHERE channel = 'ops'"), ["new"]);
+}
+
+fn account_ownership_and_quota_survive_restart(disk: &Storage) {
+    let start = || disk.hub().args(["--max-channels", "20"]).start();
+    let hub = start();
+    let bob = account(&mut with_admin(&hub), "bob", "read-write=>");
+    for n in 0..10 {
+        login(&hub, &bob).call(&format!("create c{n}")).ok();
+    }
+    stop(hub);
+
+    let hub = start();
+    let mut owner = login(&hub, &bob);
+    assert_eq!(owner.call("create more").code(), "too-many");
+    for line in ["create c0 keep=2d", "delete c0", "create more"] {
+        owner.call(line).ok();
+    }
+
+    let mut operator = hub.operator();
+    operator.call_json(json!({"op": "account", "action": "delete", "name": "bob"})).ok();
+    let mut namesake = login(&hub, &account(&mut operator, "bob", "read-write=>"));
+    assert_eq!(namesake.call("delete more").code(), "not-allowed");
+    operator.call("delete more").ok();
+}
+
+fn admins_are_notified_of_orphaned_channels(disk: &Storage) {
+    let hub = disk.hub().start();
+    let mut operator = with_admin(&hub);
+    operator.call("account add zoe role=admin").ok();
+    let [bob, _] = ["bob", "eve"].map(|name| account(&mut operator, name, "read-write=>"));
+    for line in ["create ops", "create builds"] {
+        login(&hub, &bob).call(line).ok();
+    }
+
+    let online = login(&hub, &token(&mut operator, "ann"));
+    for name in ["eve", "bob"] {
+        operator.call_json(json!({"op": "account", "action": "delete", "name": name})).ok();
+    }
+    for mut admin in [online, login(&hub, &token(&mut operator, "zoe"))] {
+        let event = admin.event();
+        assert_eq!(event.get("from"), "$hub");
+        assert_eq!(
+            event.get("data"),
+            "the account bob was deleted, and its channels now belong to the admins: builds ops"
+        );
+    }
+}
+
+fn stored_messages_of_uncached_channel_are_protected(disk: &Storage) {
+    let hub = disk.hub().args(["--history-age=100y"]).start();
+    let mut operator = with_admin(&hub);
+    let mut eve = login(&hub, &account(&mut operator, "eve", "read-write=>"));
+
+    let mut database = disk.open("beta");
+    let mut transaction = database.begin(Durability::Sync, &[]).unwrap();
+    let record =
+        hubbub_store::Record { hlc: 1 << 53, seq: 1, origin: "beta-1", from: "ann", ..Default::default() };
+    for channel in ["audit", "unseen"] {
+        transaction.save(channel, &record).unwrap();
+    }
+    transaction.commit().unwrap();
+
+    assert_eq!(eve.call("create audit keep=1d").code(), "not-allowed");
+    eve.call("create audit").ok();
+    assert_eq!(eve.call("delete audit").code(), "not-allowed");
+    operator.call("delete unseen").ok();
+    assert_eq!(disk.sql("SELECT channel FROM history WHERE origin = 'beta-1'"), ["audit"]);
+}
+
+#[test]
+fn uncommitted_change_has_no_effect() {
+    let disk = Backend::Sqlite.storage().unwrap();
+    let hub = disk.hub().start();
+    let mut client = hub.operator();
+    client.call("create ops first").ok();
+    client.call("publish ops evidence").ok();
+
+    disk.sql("CREATE TRIGGER outage BEFORE UPDATE OF version ON channel BEGIN SELECT raise(ABORT, 'injected'); END");
+    for line in ["topic ops second", "create ops keep=1d", "delete ops"] {
+        assert_eq!(client.call(line).code(), "storage", "{line}");
+    }
+    assert_eq!(client.call("topic ops").json()["topic"], "first");
+    assert_eq!(history(&mut client, "ops"), ["evidence"]);
+}

@@ -1,0 +1,76 @@
+//! `hubbubd backup` and `hubbubd check --database`, with and without a running server.
+
+use hubbub_tests::process::binaries;
+use hubbub_tests::{hub, Encoding, Finished, Hub, Program};
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+use tempfile::TempDir;
+
+fn start(dir: &TempDir) -> Hub {
+    hub::builder().name("alpha").data_dir(dir.path()).start()
+}
+
+/// Runs `hubbubd` with `args` and `dir` as the data directory.
+fn hubbubd(dir: &Path, args: &[&OsStr]) -> Finished {
+    let mut command = Command::new(binaries::hubbubd());
+    command.args(args).arg("--data-dir").arg(dir);
+    Program::start(command).finish()
+}
+
+#[test]
+fn backup_of_running_hub_can_be_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let hub = start(&dir);
+    let mut bob = hub.named(Encoding::Json, "bob");
+    bob.call("create ops deploys").ok();
+    // A schedule is committed before it is acknowledged, whereas ordinary messages are flushed
+    // later.
+    bob.call("schedule ops 1h later").ok();
+    let copy = dir.path().join("copy.db");
+    let first = hubbubd(dir.path(), &["backup".as_ref(), copy.as_os_str()]);
+    assert!(first.ok().starts_with("copied the database of "), "{first:?}");
+    assert_eq!(fs::metadata(&copy).unwrap().permissions().mode() & 0o777, 0o600);
+    let second = hubbubd(dir.path(), &["backup".as_ref(), copy.as_os_str()]);
+    assert!(second.failed(2).contains("File exists"), "{second:?}");
+
+    let other = tempfile::tempdir().unwrap();
+    fs::copy(&copy, other.path().join("hubbub.db")).unwrap();
+    let other = start(&other);
+    let schedules = other.client(Encoding::Text).call("schedules").rows().to_vec();
+    assert!(schedules.len() == 1 && schedules[0].ends_with("bob: later"), "{schedules:?}");
+}
+
+#[test]
+fn check_reports_contents_and_detects_corruption() {
+    let dir = tempfile::tempdir().unwrap();
+    let check = ["check", "--database"].map(AsRef::as_ref);
+    let missing = hubbubd(dir.path(), &check);
+    assert!(missing.failed(2).contains("check the data directory"), "{missing:?}");
+
+    let mut hub = start(&dir);
+    let mut bob = hub.named(Encoding::Json, "bob");
+    for n in 0..50 {
+        bob.call(&format!("publish ops {n} {}", "x".repeat(1000))).ok();
+    }
+    assert!(hubbubd(dir.path(), &check).ok().contains("damage    none"));
+    hub.terminate();
+    assert!(hub.wait_exit().success());
+    let report = hubbubd(dir.path(), &[&check[..], &["--json".as_ref()]].concat()).json();
+    // The count includes the hub's system events.
+    assert!(report[0]["messages"].as_u64() >= Some(50), "{report:?}");
+    assert_eq!(report[0]["damage"], serde_json::json!([]));
+
+    let path = dir.path().join("hubbub.db");
+    let mut bytes = fs::read(&path).unwrap();
+    let offset = bytes.len() / 2;
+    bytes[offset..offset + 4096].fill(0x55);
+    fs::write(&path, bytes).unwrap();
+    let damaged = hubbubd(dir.path(), &check);
+    assert_eq!(damaged.code, Some(1), "{damaged:?}");
+    assert!(damaged.stdout.contains("damaged   "), "{damaged:?}");
+    let error = hub::builder().data_dir(dir.path()).try_start().err().unwrap();
+    assert!(error.contains("the database is corrupt"), "{error}");
+}

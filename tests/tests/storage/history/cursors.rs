@@ -1,0 +1,244 @@
+//! Resuming from a cursor never skips a durable message, and reports a gap if messages are no
+//! longer available.
+
+use hubbub_shared::message::cursor::Cursor;
+use hubbub_shared::message::id::MessageId;
+use hubbub_tests::{on_every_store, wait, Client, Storage, Encoding, Hub};
+use serde_json::{json, Value};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+on_every_store!(
+    pattern_cursor_resumes_across_servers_under_load,
+    ids_follow_fastest_clock_and_ages_use_timestamps,
+    narrow_pattern_replays_past_many_unrelated_messages,
+    cursor_older_than_retention_reports_gap,
+    expired_messages_report_gap_before_deletion,
+    evicted_channel_reports_gap,
+    eviction_reports_gap_before_watermark_is_stored,
+);
+
+/// One year in units of the hybrid logical clock.
+const YEAR: u64 = MessageId::hlc_at(365 * 86_400_000);
+
+fn start(disk: &Storage, name: &str) -> Hub {
+    let mut hub = disk.hub_named(name).run_dir(&disk.path().join("run"));
+    if name != "alpha" {
+        hub = hub.data_dir(&disk.path().join(name));
+    }
+    hub.args(["--keep", "k.*.durable=forever"]).start()
+}
+
+fn wait_linked<const N: usize>(hubs: [Hub; N]) -> [Hub; N] {
+    hubbub_tests::cluster::wait_converged(&hubs.each_ref(), wait::DEFAULT_TIMEOUT);
+    hubs
+}
+
+fn parse_id(value: &Value) -> MessageId {
+    value.as_str().unwrap().parse().unwrap()
+}
+
+fn subscribe(hub: &Hub, pattern: &str, since: &str) -> Client {
+    let mut client = hub.client(Encoding::Json);
+    client.call_json(json!({"op": "hello", "ids": true})).ok();
+    client.call_json(json!({"op": "subscribe", "channel": pattern, "since": since})).ok();
+    client
+}
+
+fn messages(client: &mut Client) -> Vec<Value> {
+    let events = client.drain_events().into_iter().map(|event| event.json);
+    events.filter(|event| event["event"] == "message").collect()
+}
+
+/// Uses raw connections, because the client library would hide duplicates.
+fn pattern_cursor_resumes_across_servers_under_load(disk: &Storage) {
+    let hubs = wait_linked(["alpha", "beta"].map(|name| start(disk, name)));
+    let mut received = Vec::new();
+    let mut cursor = Cursor { id: MessageId::default(), position: Some(0) };
+    let mut resume = |hub: &Hub| {
+        for message in messages(&mut subscribe(hub, "k.>", &cursor.to_string())) {
+            let id = parse_id(&message["id"]);
+            cursor = Cursor::advance(Some(cursor), id);
+            received.extend(id.position());
+        }
+    };
+
+    let mut acknowledged: Vec<u64> = thread::scope(|scope| {
+        let publishers = [0, 1, 2, 3].map(|n| {
+            let mut client = hubs[n % 2].client(Encoding::Json);
+            let mut publish = move |kind| parse_id(&client.call(&format!("publish k.{n}.{kind} x")).json()["id"]);
+            let ids = (0..50).flat_map(move |_| [publish("durable"), publish("live")]);
+            scope.spawn(move || ids.filter_map(MessageId::position).collect::<Vec<_>>())
+        });
+        for hub in hubs.iter().cycle().take_while(|_| !publishers.iter().all(|thread| thread.is_finished())) {
+            resume(hub);
+        }
+        publishers.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+    });
+    resume(&hubs[0]);
+
+    acknowledged.sort_unstable();
+    assert_eq!((acknowledged.len(), received), (200, acknowledged));
+}
+
+fn ids_follow_fastest_clock_and_ages_use_timestamps(disk: &Storage) {
+    let slow = start(disk, "alpha");
+    let mut bob = slow.client(Encoding::Json);
+    let now = parse_id(&bob.call("publish k.a.durable first").json()["id"]);
+    // Simulate a write by a server whose clock was a year ahead. A new server initializes its clock
+    // from this value.
+    disk.sql(&format!("UPDATE channel SET last_place = {} WHERE name = 'k.a.durable'", now.hlc + YEAR));
+    let [slow, fast] = wait_linked([slow, start(disk, "beta")]);
+
+    let ahead = parse_id(&fast.client(Encoding::Json).call("publish k.a.live second").json()["id"]);
+    assert!(ahead.hlc > now.hlc + YEAR);
+    wait::until("the id clock to follow", || {
+        (parse_id(&bob.call("publish other x").json()["id"]) > ahead).then_some(())
+    });
+    bob.call("publish k.b.durable third").ok();
+    bob.call("publish k.b.live fourth").ok();
+
+    let texts = |since: &str| {
+        let messages = messages(&mut subscribe(&slow, "k.>", since));
+        messages.iter().map(|message| message["data"].clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(texts(&Cursor { id: ahead, position: now.position() }.to_string()), ["third", "fourth"]);
+    assert_eq!(texts("1h"), ["first", "second", "third", "fourth"]);
+
+    let tomorrow = hubbub_client::Since::from(SystemTime::now() + Duration::from_secs(86_400)).to_string();
+    assert_eq!(texts(&tomorrow), [""; 0]);
+    for channel in ["k.b.durable", "k.b.live"] {
+        assert_eq!(bob.call(&format!("history {channel} since={tomorrow}")).json()["messages"], json!([]));
+    }
+}
+
+/// The first pages are empty, because a scan is bounded.
+fn narrow_pattern_replays_past_many_unrelated_messages(disk: &Storage) {
+    let hub = start(disk, "alpha");
+    let mut bob = hub.client(Encoding::Json);
+    let noise = json!({"op": "publish", "channel": "k.noise.durable", "data": 0});
+    bob.socket().send(format!("{noise}\n").repeat(9_000));
+    bob.call("publish k.wanted.durable needle").ok();
+
+    for pattern in ["k.wanted.*", "k.wanted.durable"] {
+        let found = messages(&mut subscribe(&hub, pattern, "1h"));
+        assert_eq!(found.iter().map(|message| &message["data"]).collect::<Vec<_>>(), ["needle"]);
+    }
+}
+
+/// After a restart the origin differs, so `seq` does not show the gap.
+fn cursor_older_than_retention_reports_gap(disk: &Storage) {
+    let start = || disk.hub().args(["--history-messages", "4", "--keep", "k.durable=1d/1KiB"]).start();
+    let gaps = |hub: &Hub, pattern: &str, since: MessageId| {
+        let events = subscribe(hub, pattern, &since.to_string()).drain_events();
+        events.iter().filter(|event| event.json["code"] == "gap").count()
+    };
+    let mut hub = start();
+    let mut bob = hub.client(Encoding::Json);
+    let mut publish = |channel: &str| -> Vec<MessageId> {
+        let line = format!("publish {channel} {}", "x".repeat(200));
+        (0..10).map(|_| parse_id(&bob.call(&line).json()["id"])).collect()
+    };
+    let (durable, live) = (publish("k.durable"), publish("k.live"));
+    assert_eq!([gaps(&hub, "k.live", live[0]), gaps(&hub, "k.live", live[7])], [1, 0]);
+
+    drop(bob);
+    hub.terminate();
+    hub.wait_exit();
+    let hub = start();
+    assert_eq!([gaps(&hub, "k.*", live[0]), gaps(&hub, "k.*", live[7])], [1, 0]);
+    wait::until("the retention to apply", || (gaps(&hub, "k.durable", durable[0]) == 1).then_some(()));
+    assert_eq!(gaps(&hub, "k.durable", durable[7]), 0);
+}
+
+/// Returns the payloads and the notice codes that a replay sends.
+fn replayed(hub: &Hub, pattern: &str, since: MessageId) -> Vec<Value> {
+    let events = subscribe(hub, pattern, &since.to_string()).drain_events();
+    events.iter().map(|event| event.json.get("data").unwrap_or(&event.json["code"]).clone()).collect()
+}
+
+fn expired_messages_report_gap_before_deletion(disk: &Storage) {
+    let start = || disk.hub().args(["--keep", "durable.a=1d"]).start();
+    let mut hub = start();
+    let cursors = ["durable", "live"].map(|kind| {
+        let mut bob = hub.client(Encoding::Json);
+        (
+            kind,
+            ["seen", "old", "new"].map(|text| parse_id(&bob.call(&format!("publish {kind}.a {text}")).json()["id"])),
+        )
+    });
+    hub.terminate();
+    hub.wait_exit();
+    // The retention sweep misses these rows, because `oldest_ms` is unchanged.
+    disk.sql("UPDATE message SET at_ms = 1 WHERE payload LIKE '%old%'");
+
+    let hub = start();
+    for (kind, [seen, old, _]) in cursors {
+        for pattern in [format!("{kind}.a"), format!("{kind}.*")] {
+            assert_eq!(replayed(&hub, &pattern, seen), ["gap", "new"], "{pattern}");
+            assert_eq!(replayed(&hub, &pattern, old), ["new"], "{pattern}");
+        }
+    }
+}
+
+/// Publishes to new channels until `--max-channels 20` has evicted all idle ones.
+fn flood(client: &mut Client) {
+    for n in 0..60 {
+        client.call(&format!("publish flood.{n} x")).ok();
+    }
+}
+
+fn evicted_channel_reports_gap(disk: &Storage) {
+    let start = || disk.hub().args(["--max-channels", "20"]).start();
+    let stop = |mut hub: Hub| {
+        hub.terminate();
+        hub.wait_exit();
+    };
+    let hub = start();
+    hub.operator().call("create stable").ok();
+    let [_, seen, _] = ["stable old", "ops.a seen", "ops.a missed"]
+        .map(|line| parse_id(&hub.client(Encoding::Json).call(&format!("publish {line}")).json()["id"]));
+    stop(hub);
+
+    let hub = start();
+    assert_eq!(replayed(&hub, "ops.*", seen), ["missed"]);
+    flood(&mut hub.client(Encoding::Json));
+    stop(hub);
+
+    let hub = disk.hub().args(["--max-channels", "1000"]).start();
+    let later = parse_id(&hub.client(Encoding::Json).call("publish stable new").json()["id"]);
+    for pattern in ["ops.a", "ops.*"] {
+        assert_eq!(replayed(&hub, pattern, seen), ["gap"], "{pattern}");
+        assert_eq!(replayed(&hub, pattern, later), [""; 0], "{pattern}");
+    }
+    assert_eq!(replayed(&hub, "stable", seen), ["new"]);
+}
+
+fn eviction_reports_gap_before_watermark_is_stored(disk: &Storage) {
+    let hub = disk.hub().args(["--max-channels", "20"]).start();
+    let mut bob = hub.client(Encoding::Json);
+    // Nothing can be saved while this transaction is open.
+    let mut database = disk.open("blocker");
+    let intents = [hubbub_store::WriteIntent { channel: "ops.a".into(), keys: Vec::new() }];
+    let transaction = database.begin(hubbub_store::Durability::Relaxed, &intents).unwrap();
+    let [seen, _] =
+        ["seen", "missed"].map(|text| parse_id(&bob.call(&format!("publish ops.a {text}")).json()["id"]));
+    flood(&mut bob);
+    assert_eq!(replayed(&hub, "ops.a", seen), ["gap"]);
+    assert_eq!(replayed(&hub, "ops.*", seen), ["gap"]);
+
+    drop(transaction);
+    wait::until("the watermark", || {
+        (disk.sql("SELECT count(*) FROM eviction_watermark") == ["1"]).then_some(())
+    });
+    assert_eq!(replayed(&hub, "ops.a", seen), ["gap"]);
+}
+
+#[test]
+fn expired_messages_in_memory_report_gap() {
+    let cluster = hubbub_tests::Cluster::with(1, |_, hub| hub.live_only().args(["--history-age=1s"]));
+    let mut bob = cluster.client(0, Encoding::Json);
+    let [seen, _] = ["seen", "old"].map(|text| parse_id(&bob.call(&format!("publish ops {text}")).json()["id"]));
+    wait::until("the expiry", || crate::history::restart::history_texts(&mut bob, "ops").is_empty().then_some(()));
+    assert_eq!(replayed(cluster.hub(0), "ops", seen), ["gap"]);
+}

@@ -1,0 +1,9 @@
+//! Message history: durability, cursors, retention and exports.
+
+pub(crate) mod cursors;
+pub(crate) mod exports;
+pub(crate) mod reads;
+pub(crate) mod durable;
+pub(crate) mod restart;
+pub(crate) mod retention;
+

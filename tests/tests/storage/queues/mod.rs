@@ -1,0 +1,6 @@
+//! Durable queues: consumer groups, schedules and timers.
+
+pub(crate) mod groups;
+pub(crate) mod schedules;
+pub(crate) mod timers;
+
