@@ -185,8 +185,8 @@ fn workspace_root() -> PathBuf {
 fn import_cycles_are_small() {
     let crates = [
         "shared/src/lib.rs",
-        "server/hub/src/lib.rs",
-        "server/builtin/src/lib.rs",
+        "server/crates/hub/src/lib.rs",
+        "server/crates/builtin/src/lib.rs",
         "server/src/lib.rs",
         "client/src/lib.rs",
         "client/src/bin/hubbub/main.rs",
@@ -287,11 +287,11 @@ fn durations_use_checked_parser() {
 
 #[test]
 fn hub_crate_has_no_io_or_runtime() {
-    let manifest = std::fs::read_to_string(workspace_root().join("server/hub/Cargo.toml")).unwrap();
+    let manifest = std::fs::read_to_string(workspace_root().join("server/crates/hub/Cargo.toml")).unwrap();
     for dependency in ["async-std", "async-io", "socket2", "rustix", "tokio", "hubbub-server"] {
         assert!(!manifest.contains(dependency), "the hub depends on {dependency}");
     }
-    for path in source_files(&workspace_root().join("server/hub/src/lib.rs")).into_keys() {
+    for path in source_files(&workspace_root().join("server/crates/hub/src/lib.rs")).into_keys() {
         let text = std::fs::read_to_string(&path).unwrap();
         let text = text.split("#[cfg(test)]\nmod ").next().unwrap();
         for forbidden in ["std::fs", "TcpStream", "UdpSocket", "std::thread::", "async fn", "SystemTime::now()"] {

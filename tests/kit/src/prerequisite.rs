@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// The remedy for a missing program or library.
-pub const INSTALL: &str = "run tests/clients/install";
+pub const INSTALL: &str = "run tests/interop/install";
 /// The remedy for a missing privilege.
 pub const ROOT: &str = "run the tests as root";
 
@@ -51,7 +51,7 @@ pub fn program(name: &str) -> Option<Command> {
     Some(command)
 }
 
-/// Returns `target/clients`, the directory that `tests/clients/install` installs into.
+/// Returns `target/clients`, the directory that `tests/interop/install` installs into.
 pub fn install_dir() -> PathBuf {
     let test = std::env::current_exe().expect("failed to locate the test executable");
     test.ancestors().nth(3).expect("test executable is not in target/<profile>/deps").join("clients")
@@ -146,7 +146,7 @@ mod tests {
         let local = run("");
         assert!(local.status.success());
         let notice =
-            format!("SKIPPED {name}: needs no-such-program (not found); run tests/clients/install\n");
+            format!("SKIPPED {name}: needs no-such-program (not found); run tests/interop/install\n");
         assert_eq!(String::from_utf8_lossy(&local.stderr), notice);
 
         let ci = run("true");

@@ -1,15 +1,15 @@
 //! Third-party programs and client libraries.
 //!
-//! `tests/clients/install` installs them, and the scripts in `tests/clients` use them.
+//! `tests/interop/install` installs them, and the scripts in `tests/interop` use them.
 
 use crate::Program;
 use std::path::{Path, PathBuf};
 
 pub use crate::prerequisite::{install_dir, program};
 
-/// Returns the path of a script in `tests/clients`.
+/// Returns the path of a script in `tests/interop`.
 pub fn script(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("clients").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("interop").join(name)
 }
 
 /// Python options for unbuffered UTF-8 output and no bytecode cache.

@@ -95,8 +95,8 @@ fn malformed_packets_are_rejected_with_reason() {
 #[test]
 fn corrupted_sessions_do_not_affect_other_clients() {
     let seeds: [(&str, &[u8]); 2] = [
-        ("mqtt", include_bytes!("../../../fuzz/seeds/mqtt/session")),
-        ("nats", include_bytes!("../../../fuzz/seeds/nats/session")),
+        ("mqtt", include_bytes!("../../fuzz/seeds/mqtt/session")),
+        ("nats", include_bytes!("../../fuzz/seeds/nats/session")),
     ];
     run_attack(&Hub::with(PORTS), MEMORY_SLACK, |hub| {
         for (round, (protocol, seed)) in (0..1_000).zip(seeds.iter().cycle()) {

@@ -1,6 +1,6 @@
 //! Unmodified third-party HTTP clients against a real server.
 //!
-//! `tests/clients/install` installs them, and `tests/clients` holds the scripts that drive the
+//! `tests/interop/install` installs them, and `tests/interop` holds the scripts that drive the
 //! libraries.
 
 #![allow(clippy::unwrap_used)]

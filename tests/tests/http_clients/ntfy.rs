@@ -1,7 +1,7 @@
 //! A differential test against the ntfy server, and a test of the documented recipe for importing
 //! its messages.
 //!
-//! The requests are defined in `tests/clients/compare_ntfy.py`.
+//! The requests are defined in `tests/interop/compare_ntfy.py`.
 
 use super::{program, python};
 use hubbub_tests::{hub, port, wait, Hub, Program};

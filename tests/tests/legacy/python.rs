@@ -1,4 +1,4 @@
-//! Runs the Python clients in `tests/python` against a real hub.
+//! Runs the Python clients in `tests/interop/legacy` against a real hub.
 //!
 //! The original clients were also written in Python. These use only the standard library and were
 //! written from the protocol descriptions alone.
@@ -22,7 +22,7 @@ fn start(script: &str, addr: impl ToString, args: &[&str]) -> Program {
     let mut command = Command::new("python3");
     // -I and -S ignore the environment and site packages; -B avoids writing bytecode files.
     command.args(["-I", "-B", "-S", "-X", "utf8"]);
-    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("python").join(script));
+    command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("interop/legacy").join(script));
     command.arg("--at").arg(addr.to_string()).args(args);
     Program::start(command)
 }

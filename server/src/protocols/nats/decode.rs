@@ -1,6 +1,6 @@
 //! Zero-copy decoder for NATS client operations.
 //!
-//! It accepts and rejects the same input as nats-server (see `tests/clients/compare_nats.py`).
+//! It accepts and rejects the same input as nats-server (see `tests/interop/compare_nats.py`).
 //! Every error closes the connection. The message of a `bad-command` error is sent in `-ERR`, while
 //! that of a `bad-argument` error is only recorded.
 

@@ -141,7 +141,7 @@ impl Builder {
             Op::Token => self.any_of::<reply::TokenReply, reply::Done>(),
             Op::Topic => self.schema::<reply::TopicReply>(),
             Op::Whois => self.schema::<reply::ClientInfo>(),
-            // `tests/clients/openapi.py` fails for a new command until it calls that command and
+            // `tests/interop/openapi.py` fails for a new command until it calls that command and
             // the reply matches the schema.
             _ => self.schema::<reply::Done>(),
         }
