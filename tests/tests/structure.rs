@@ -44,7 +44,7 @@ fn source_files(root: &Path) -> BTreeMap<PathBuf, SourceFile> {
         for entry in std::fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()) {
             let name = entry.file_name().unwrap().to_string_lossy().into_owned();
             if entry.is_dir() {
-                let is_other_crate = entry.join("main.rs").exists() || name == "bin" || name == "tests";
+                let is_other_crate = entry.join("main.rs").exists() || name == "tests";
                 if !is_other_crate {
                     pending.push(entry);
                 }
@@ -189,7 +189,7 @@ fn import_cycles_are_small() {
         "server/crates/builtin/src/lib.rs",
         "server/src/lib.rs",
         "client/src/lib.rs",
-        "client/src/bin/hubbub/main.rs",
+        "client/cli/src/main.rs", "client/console/src/lib.rs", "client/tui/src/lib.rs",
     ];
     let mut oversized = Vec::new();
     for name in crates {
@@ -277,7 +277,7 @@ fn publishing_has_single_entry_point() {
 /// humantime's parser can panic, and returns values that overflow a clock.
 #[test]
 fn durations_use_checked_parser() {
-    for entry in ["server/src/lib.rs", "client/src/lib.rs", "client/src/bin/hubbub/main.rs"] {
+    for entry in ["server/src/lib.rs", "client/src/lib.rs", "client/cli/src/main.rs", "client/console/src/lib.rs", "client/tui/src/lib.rs"] {
         for path in source_files(&workspace_root().join(entry)).into_keys() {
             let text = std::fs::read_to_string(&path).unwrap().replace("humantime::format_", "");
             assert!(!text.contains("humantime::"), "{} must use hubbub_shared::duration", path.display());

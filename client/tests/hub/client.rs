@@ -1,6 +1,6 @@
 //! Tests of the client against a single server.
 
-use crate::support::{mock_server, Hub, Relay};
+use hubbub_test_server::{mock_server, Hub, Relay};
 use crate::{connect, run, next_deliveries, wait_until, HELLO};
 use futures::stream::select;
 use futures::{Stream, StreamExt};

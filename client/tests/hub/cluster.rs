@@ -1,6 +1,6 @@
 //! Tests of failover and redirects between several servers.
 
-use crate::support::{mock_server, Hub, Relay};
+use hubbub_test_server::{mock_server, Hub, Relay};
 use crate::{connect, run, next_deliveries, wait_until};
 use futures::{Stream, StreamExt};
 use hubbub_client::{Backoff, Code, Error, Event, Options, ProtocolError};

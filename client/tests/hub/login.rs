@@ -1,6 +1,6 @@
 //! Tests of login across reconnects, and of revocation.
 
-use crate::support::Hub;
+use hubbub_test_server::Hub;
 use crate::{run, next_deliveries, wait_until};
 use futures::StreamExt;
 use hubbub_client::{Code, Error, Event, Options};

@@ -1,37 +1,21 @@
-//! Integration tests of the client library and the `hubbub` command against an in-process server.
+//! Integration tests of the client library against an in-process server.
 //!
 //! Tests wait for conditions under a deadline instead of sleeping for a fixed time.
 
 #![allow(clippy::unwrap_used)]
 
-mod bench;
 mod validation;
 mod client;
 mod cluster;
 mod login;
 mod replay;
 mod persistent;
-mod cli_cluster;
 mod timeouts;
-mod support;
 
 use futures::{Stream, StreamExt};
 use hubbub_client::{Client, Delivery, Options};
-use std::future::Future;
 use std::time::Duration;
-use support::Hub;
-
-const TEST_TIMEOUT: Duration = Duration::from_secs(90);
-/// A reply to `hello` for mock servers.
-const HELLO: &str = concat!(
-    r#"{"re":0,"ok":{"client_id":"c","name":"alice","server":"odd","origin":"odd-1","version":"9","limits":{}}}"#,
-    "\n"
-);
-
-/// Runs an async test, panicking if it exceeds [`TEST_TIMEOUT`].
-fn run(test: impl Future<Output = ()>) {
-    async_std::task::block_on(async_std::future::timeout(TEST_TIMEOUT, test)).expect("the test timed out");
-}
+use hubbub_test_server::{run, Hub, HELLO};
 
 async fn connect(hub: &Hub, name: &str) -> Client {
     Options::new(hub.addr()).name(name).connect().await.unwrap()

@@ -1,6 +1,6 @@
 //! Tests of the persistent-protocol client.
 
-use crate::support::{mock_server, Hub};
+use hubbub_test_server::{mock_server, Hub};
 use crate::{connect, run, wait_until};
 use futures::StreamExt;
 use hubbub_client::legacy::persistent::{Connection, Error, Options};

@@ -1,6 +1,6 @@
 //! Tests of history replay, both for new subscriptions and after a reconnect.
 
-use crate::support::{mock_server, Hub};
+use hubbub_test_server::{mock_server, Hub};
 use crate::{connect, run, next_deliveries, wait_until, HELLO};
 use futures::StreamExt;
 use hubbub_client::{Backoff, Code, Delivery, Error, Event, Options};

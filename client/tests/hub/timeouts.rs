@@ -1,7 +1,7 @@
 //! Tests of timeouts against unreachable and unresponsive servers.
 
 use crate::run;
-use crate::support::{Hub, Relay};
+use hubbub_test_server::{Hub, Relay};
 use futures::StreamExt;
 use hubbub_client::{Error, Event, Options};
 use std::time::Duration;

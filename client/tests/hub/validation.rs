@@ -2,7 +2,7 @@
 //! connection stays usable.
 
 use crate::run;
-use crate::support::Hub;
+use hubbub_test_server::Hub;
 use hubbub_client::{Client, Code, Error};
 use serde_json::json;
 use std::time::Duration;

@@ -15,7 +15,7 @@ pub fn hubbubd() -> PathBuf {
 
 /// Returns the path of `hubbub`.
 pub fn hubbub() -> PathBuf {
-    find("hubbub", &["--package", "hubbub-client"])
+    find("hubbub", &["--package", "hubbub-cli"])
 }
 
 /// Returns the path of an example program of the client library.

@@ -1,0 +1,531 @@
+//! Command-line definition, parsing and dispatch.
+
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{self, Exit, Failure};
+use crate::legacy::LegacyCommand;
+use crate::commands::admin::{accounts, drain, mqtt, access};
+use crate::commands::{bench, docs, properties, lists, login, ping};
+use crate::{legacy, text_args};
+use hubbub_console::credentials;
+use crate::commands::messaging::{direct, publish, schedules, serve, subscribe, transfer};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use std::ffi::OsString;
+
+const EXAMPLES: &str = "\
+Examples:
+  hubbub --name bob --join ops        chat in the terminal
+  hubbub pub ops 'Build 512 failed'   publish one message
+  make 2>&1 | hubbub pub ops -        publish every line
+  hubbub sub 'ops.>'                  print messages as they arrive
+  hubbub serve upper --exec 'tr a-z A-Z'
+  hubbub request upper hello
+  echo '/who ops' | hubbub            run a chat command from a script";
+
+/// Command-line client for Hubbub; without a command, starts a chat
+///
+/// In the chat, press F1 for key bindings or type /help for commands. Use --plain for a line-based
+/// interface instead of the full-screen one. If standard input is not a terminal, chat commands are
+/// read from it, one per line.
+#[derive(Debug, Parser)]
+#[command(name = "hubbub", version, help_template = help_template())]
+#[command(after_long_help = long_help())]
+#[command(args_conflicts_with_subcommands = false, max_term_width = 100)]
+pub struct Cli {
+    // Must come first: the help heading of `Globals` applies to all later fields.
+    #[command(flatten)]
+    pub terminal: hubbub_tui::TerminalArgs,
+    #[command(flatten)]
+    pub globals: Globals,
+    #[command(subcommand)]
+    pub command: Option<Command>,
+}
+
+fn long_help() -> String {
+    format!("{EXAMPLES}\n\n{}", exit::HELP)
+}
+
+/// The subcommands, in the order in which `--help` lists them.
+#[derive(Debug, Subcommand)]
+#[command(mut_subcommands(hide_legacy_aliases))]
+pub enum Command {
+    /// Publish a message, or each line of standard input
+    #[command(alias = "publish")]
+    Pub(Box<publish::PubArgs>),
+    /// Print messages as they arrive, or run a command for each
+    #[command(alias = "subscribe")]
+    Sub(subscribe::SubArgs),
+    /// Send a direct message to a client
+    Msg(direct::MsgArgs),
+    /// Print the recent messages of a channel
+    History(lists::HistoryArgs),
+    /// List or cancel scheduled messages
+    Schedules(schedules::SchedulesArgs),
+    /// Show or set the topic of a channel
+    Topic(properties::TopicArgs),
+    /// Create a channel that persists without subscribers
+    Create(properties::CreateArgs),
+    /// Delete a channel with its topic and history
+    Delete(properties::DeleteArgs),
+    /// List clients
+    Clients(lists::ClientsArgs),
+    /// List the subscribers of a channel
+    Who(lists::WhoArgs),
+    /// Show details of a client
+    Whois(properties::WhoisArgs),
+    /// List channels
+    Channels(lists::ChannelsArgs),
+    /// List services
+    Services(lists::ServicesArgs),
+    /// List and manage consumer groups
+    Groups(lists::GroupsArgs),
+    /// List the servers in the cluster
+    Servers(lists::ServersArgs),
+    /// List clients, servers, channels, services, groups or schedules
+    #[command(subcommand, hide = true)]
+    List(List),
+    /// Show your name or welcome message
+    #[command(subcommand, hide = true)]
+    Get(Property),
+    /// Set your name or welcome message
+    #[command(subcommand, hide = true)]
+    Set(Property),
+    /// Show server statistics
+    Stats(properties::StatsArgs),
+    /// Send a request to a service and print the response
+    #[command(alias = "call")]
+    Request(direct::RequestArgs),
+    /// Provide a service that runs a shell command
+    Serve(serve::ServeArgs),
+    /// Reverse text using the built-in service
+    Reverse(properties::ReverseArgs),
+    /// Log in to a hub and save the credentials
+    Login(login::LoginArgs),
+    /// Log out of a hub
+    Logout(login::LogoutArgs),
+    /// Show or check permissions
+    Access(access::AccessArgs),
+    /// Grant access to a channel, service or user
+    Allow(accounts::AllowArgs),
+    /// Deny access to a channel, service or user
+    Deny(accounts::DenyArgs),
+    /// Manage accounts
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub account add ann --admin
+  hubbub account add bob --can 'read-write=>'
+  hubbub account password"
+    )]
+    Account(accounts::AccountCommand),
+    /// Manage access tokens
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub token create deploy --label ci --expires 90d
+  hubbub token delete 3f9c01d2ab45"
+    )]
+    Token(accounts::TokenCommand),
+    /// Disconnect a client
+    Kick(accounts::KickArgs),
+    /// Ban an account or IP address
+    Ban(accounts::BanArgs),
+    /// Remove a ban
+    Unban(accounts::UnbanArgs),
+    /// Measure the round-trip time to the server
+    #[command(after_help = "\
+Examples:
+  hubbub ping
+  hubbub ping --count 1 --timeout 1s && echo alive
+  hubbub ping --json --count 100 --interval 0 | jq .rtt_us")]
+    Ping(ping::PingArgs),
+    /// Measure throughput and latency
+    Bench(bench::BenchArgs),
+    /// Show or set a welcome message
+    Welcome(properties::WelcomeArgs),
+    /// Import messages exported with history --export
+    Import(transfer::ImportArgs),
+    /// Manage retained MQTT messages and persistent sessions
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub mqtt retained 'home.>'
+  hubbub mqtt unretain home.kitchen.temp
+  hubbub mqtt sessions
+  hubbub mqtt discard 17"
+    )]
+    Mqtt(mqtt::MqttCommand),
+    /// Disconnect all clients gracefully and stop the server
+    #[command(alias = "shutdown")]
+    Drain(drain::DrainArgs),
+    /// Generate a shell completion script
+    Completions(docs::CompletionsArgs),
+    /// Generate manual pages
+    Man(docs::ManArgs),
+    /// Clients for legacy protocols
+    #[command(
+        subcommand,
+        after_help = "\
+Examples:
+  hubbub legacy blob factor 75
+  hubbub legacy fleet demo
+  hubbub legacy points
+  hubbub legacy persistent ping"
+    )]
+    Legacy(LegacyCommand),
+    /// Hidden top-level aliases of the `legacy` subcommands, for backward compatibility.
+    #[command(flatten)]
+    LegacyAlias(LegacyCommand),
+}
+
+/// The protocol's `list …` aliases.
+#[derive(Debug, Subcommand)]
+pub enum List {
+    Clients(lists::ClientsArgs),
+    Servers(lists::ServersArgs),
+    Channels(lists::ChannelsArgs),
+    Services(lists::ServicesArgs),
+    Groups(lists::GroupsArgs),
+    Schedules(schedules::SchedulesArgs),
+}
+
+/// The protocol's `get …` and `set …` aliases.
+#[derive(Debug, Subcommand)]
+pub enum Property {
+    Name(properties::NameArgs),
+    Welcome(properties::WelcomeArgs),
+}
+
+/// The headings in `--help`, as (first command, heading). Each group extends to the start of the
+/// next.
+const GROUPS: [(&str, &str); 5] = [
+    ("pub", "Messaging"),
+    ("clients", "Inspection"),
+    ("request", "Services"),
+    ("login", "Access control"),
+    ("ping", "Operations"),
+];
+
+/// Commands that share a row so that `--help` fits on one screen. They must be adjacent in
+/// [`Command`].
+const COMBINED_ROWS: [(&str, &str); 11] = [
+    ("create, delete", "Create or delete a channel"),
+    ("clients, who", "List clients, or the subscribers of a channel"),
+    ("services, groups", "List services or consumer groups"),
+    ("servers, stats", "List the servers in the cluster, or show statistics"),
+    ("login, logout", "Log in to or out of a hub"),
+    ("allow, deny", "Grant or deny access"),
+    ("account, token", "Manage accounts and access tokens"),
+    ("kick, ban, unban", "Disconnect, ban or unban a client"),
+    ("ping, bench", "Measure round-trip time or throughput"),
+    ("import, mqtt", "Import exported messages, or manage stored MQTT state"),
+    ("completions, man", "Generate shell completions or manual pages"),
+];
+
+/// Builds the help template by hand, because clap cannot group subcommands under headings.
+fn help_template() -> String {
+    let root = Command::augment_subcommands(clap::Command::new("hubbub"));
+    let heading = root.get_styles().get_header();
+    let mut commands = String::new();
+    for command in root.get_subcommands().filter(|command| !command.is_hide_set()) {
+        let name = command.get_name();
+        if let Some((_, group)) = GROUPS.iter().find(|(first, _)| *first == name) {
+            commands.push_str(&format!("{heading}{group}:{heading:#}\n"));
+        }
+        let about = command.get_about().unwrap_or_default().to_string();
+        let combined = COMBINED_ROWS.iter().find(|(names, _)| names.split(", ").any(|other| other == name));
+        let (names, about) = combined.copied().unwrap_or((name, &about));
+        if names.starts_with(name) {
+            commands.push_str(&format!("  {names:<16}  {about}\n"));
+        }
+    }
+
+    format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{commands}\n{heading}Options:{heading:#}\n\
+         {{options}}{{after-help}}"
+    )
+}
+
+/// Hides the subcommands of [`Command::LegacyAlias`].
+fn hide_legacy_aliases(command: clap::Command) -> clap::Command {
+    let is_hidden = command.is_hide_set() || LegacyCommand::has_subcommand(command.get_name());
+    command.hide(is_hidden)
+}
+
+/// Runs the parsed command, adding a hint to permission errors.
+pub async fn run(cli: Cli) -> Result<Exit, Failure> {
+    let globals = cli.globals.clone();
+    dispatch(&globals, cli).await.map_err(|failure| globals.add_permission_hint(failure))
+}
+
+async fn dispatch(globals: &Globals, cli: Cli) -> Result<Exit, Failure> {
+    let Some(command) = cli.command else {
+        return hubbub_tui::run(globals, cli.terminal).await;
+    };
+    if !cli.terminal.join.is_empty() {
+        return Err(Failure::usage("--join cannot be used with a subcommand"));
+    }
+    if cli.terminal.plain {
+        return Err(Failure::usage("--plain cannot be used with a subcommand"));
+    }
+
+    match command {
+        Command::Pub(args) => publish::run(globals, *args).await,
+        Command::Sub(args) => subscribe::run(globals, args).await,
+        Command::Msg(args) => direct::msg(globals, args).await,
+        Command::Request(args) => direct::request(globals, args).await,
+        Command::Serve(args) => serve::run(globals, args).await,
+        Command::Clients(args) | Command::List(List::Clients(args)) => lists::clients(globals, args).await,
+        Command::Servers(args) | Command::List(List::Servers(args)) => lists::servers(globals, args).await,
+        Command::Channels(args) | Command::List(List::Channels(args)) => lists::channels(globals, args).await,
+        Command::Who(args) => lists::who(globals, args).await,
+        Command::Services(args) | Command::List(List::Services(args)) => lists::services(globals, args).await,
+        Command::Groups(args) | Command::List(List::Groups(args)) => lists::groups(globals, args).await,
+        Command::History(args) => lists::history(globals, args).await,
+        Command::Schedules(args) | Command::List(List::Schedules(args)) => {
+            schedules::schedules(globals, args).await
+        }
+        Command::Whois(args) => properties::whois(globals, args).await,
+        Command::Stats(args) => properties::stats(globals, args).await,
+        Command::Create(args) => properties::create(globals, args).await,
+        Command::Delete(args) => properties::delete(globals, args).await,
+        Command::Topic(args) => properties::topic(globals, args).await,
+        Command::Reverse(args) => properties::reverse(globals, args).await,
+        Command::Welcome(args)
+        | Command::Get(Property::Welcome(args))
+        | Command::Set(Property::Welcome(args)) => properties::welcome(globals, args).await,
+        Command::Get(Property::Name(args)) | Command::Set(Property::Name(args)) => {
+            properties::name(globals, args).await
+        }
+        Command::Login(args) => login::login(globals, args).await,
+        Command::Logout(args) => login::logout(globals, args).await,
+        Command::Access(args) => access::access(globals, args).await,
+        Command::Allow(args) => accounts::allow(globals, args).await,
+        Command::Deny(args) => accounts::deny(globals, args).await,
+        Command::Account(command) => accounts::account(globals, command).await,
+        Command::Token(command) => accounts::token(globals, command).await,
+        Command::Kick(args) => accounts::kick(globals, args).await,
+        Command::Ban(args) => accounts::ban(globals, args).await,
+        Command::Unban(args) => accounts::unban(globals, args).await,
+        Command::Ping(args) => ping::run(globals, &args).await,
+        Command::Bench(args) => bench::run(globals, args).await,
+        Command::Import(args) => transfer::import(globals, args).await,
+        Command::Mqtt(command) => mqtt::run(globals, command).await,
+        Command::Drain(args) => drain::run(globals, args).await,
+        Command::Completions(args) => docs::completions(Cli::command(), args),
+        Command::Man(args) => docs::man(Cli::command(), args),
+        Command::Legacy(command) | Command::LegacyAlias(command) => return legacy::run(globals, command).await,
+    }?;
+    Ok(Exit::Success)
+}
+
+/// Parses the process arguments.
+///
+/// For `--help` and `--version`, prints the output and returns a silent [`Failure`] with exit code 0.
+/// Usage errors are condensed to one line.
+pub fn parse() -> Result<Cli, Failure> {
+    parse_from(text_args::reorder(Cli::command(), std::env::args_os())).map_err(|error| match error.kind() {
+        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
+            // Ignore write errors, such as the broken pipe of `--help | head`.
+            let _ = error.print();
+            Failure::silent(Exit::Success)
+        }
+        ErrorKind::MissingSubcommand => Failure::usage(missing_subcommand_message(&error)),
+        _ => Failure::usage(one_line_message(&error.to_string())),
+    })
+}
+
+fn parse_from(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
+    /// Stops clap from printing the whole help as an error when a subcommand is missing.
+    fn disable_help_on_error(command: clap::Command) -> clap::Command {
+        command.arg_required_else_help(false).mut_subcommands(disable_help_on_error)
+    }
+
+    let matches = disable_help_on_error(Cli::command()).try_get_matches_from(args)?;
+    let mut cli = Cli::from_arg_matches(&matches)?;
+    if matches.value_source("server") == Some(ValueSource::DefaultValue) {
+        cli.globals.server = credentials::default_server().unwrap_or(cli.globals.server);
+    }
+    Ok(cli)
+}
+
+/// Formats the error for a missing subcommand, listing the valid ones.
+fn missing_subcommand_message(error: &clap::Error) -> String {
+    let mut command = Cli::command();
+    if let Some(ContextValue::String(path)) = error.get(ContextKind::InvalidSubcommand) {
+        for name in path.split(' ').skip(1) {
+            command = command.find_subcommand(name).cloned().unwrap_or(command);
+        }
+    }
+    let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
+    let names: Vec<&str> = visible.map(clap::Command::get_name).filter(|name| *name != "help").collect();
+    format!("missing command, one of: {}; see --help", names.join(", "))
+}
+
+/// Replacements for the standard library's number parsing errors.
+const NUMBER_ERRORS: [(&str, &str); 3] = [
+    ("invalid digit found in string", "must be an integer, such as 10"),
+    ("cannot parse integer from empty string", "must be an integer, such as 10"),
+    ("invalid float literal", "must be a number, such as 10 or 12.5"),
+];
+
+/// Condenses a clap error to one line, replacing the usage section with a reference to `--help`.
+fn one_line_message(error: &str) -> String {
+    let message = error.split("\n\nUsage:").next().unwrap_or_default();
+    let message = message.split("\n\nFor more information").next().unwrap_or_default();
+    let message = message.strip_prefix("error: ").unwrap_or(message);
+    let collapse_whitespace = |part: &str| part.split_ascii_whitespace().collect::<Vec<_>>().join(" ");
+    let mut parts: Vec<String> = message.split("\n\n").map(collapse_whitespace).collect();
+    for part in &mut parts {
+        for (original, replacement) in NUMBER_ERRORS {
+            *part = part.replace(original, replacement);
+        }
+    }
+    format!("{} (see --help)", parts.join("; "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn command_definition_is_valid() {
+        Cli::command().debug_assert();
+    }
+
+    /// Returns all visible descendants of `command` with their full paths, such as
+    /// `hubbub bench pub`.
+    fn descendants(command: &clap::Command, path: &str) -> Vec<(String, clap::Command)> {
+        let with_descendants = |sub: &clap::Command| {
+            let path = format!("{path} {}", sub.get_name());
+            let nested = descendants(sub, &path);
+            std::iter::once((path, sub.clone())).chain(nested).collect::<Vec<_>>()
+        };
+        let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set());
+        visible.flat_map(with_descendants).collect()
+    }
+
+    /// clap would fill two arguments with the same ID from one value.
+    #[test]
+    fn subcommand_argument_ids_differ_from_global_ids() {
+        let cli = Cli::command();
+        let global_ids: Vec<&str> = cli.get_arguments().map(|a| a.get_id().as_str()).collect();
+        for (path, command) in descendants(&cli, "hubbub") {
+            for argument in command.get_arguments() {
+                assert!(!global_ids.contains(&argument.get_id().as_str()), "{path} {argument}");
+            }
+        }
+    }
+
+    #[test]
+    fn short_help_fits_screen_and_groups_commands() {
+        let help = Cli::command().term_width(80).render_help().to_string();
+        assert!(help.lines().count() <= 46, "{help}");
+        assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
+        let (_, commands) =
+            help.split_once("\n\n").and_then(|(_, rest)| rest.split_once("\n\n")).expect(&help);
+        let (commands, _) = commands.split_once("\n\n").expect(&help);
+        let headings: Vec<&str> = commands.lines().filter(|line| !line.starts_with(' ')).collect();
+        assert_eq!(headings, GROUPS.map(|(_, group)| format!("{group}:")), "{help}");
+        assert!(commands.starts_with("Messaging:") && commands.contains("\n  legacy "), "{help}");
+    }
+
+    #[test]
+    fn man_pages_describe_all_options() {
+        let mut cli = Cli::command();
+        cli.build();
+        let subcommands = descendants(&cli, "hubbub").into_iter().filter(|(path, _)| !path.contains(" help"));
+        for (path, command) in subcommands.chain([("hubbub".to_owned(), cli.clone())]) {
+            let name = path.replace(' ', "-");
+            let page = docs::render_page(command).unwrap_or_else(|f| panic!("{name}: {}", f.message));
+            let page = String::from_utf8(page).expect("UTF-8");
+            assert!(page.contains(&format!(".TH {name} 1")), "{page}");
+            let lines: Vec<&str> = page.lines().collect();
+            let options = lines.windows(3).filter(|lines| lines[0] == ".TP" && lines[1].contains("\\-\\-"));
+            let undocumented: Vec<&str> =
+                options.clone().filter(|lines| lines[2].starts_with('.')).map(|lines| lines[1]).collect();
+            assert!(options.count() >= 8 && undocumented.is_empty(), "{name}: {undocumented:?}");
+        }
+    }
+
+    #[test]
+    fn every_command_has_example() {
+        for (path, command) in descendants(&Cli::command(), "hubbub") {
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            // Paragraphs are wrapped by clap, but examples must fit without wrapping.
+            let examples = help.lines().filter(|line| line.starts_with(' '));
+            for line in examples {
+                assert!(line.chars().count() <= 80, "{path} is wrapped: {line}");
+            }
+            assert!(help.contains(&path), "{path}");
+        }
+    }
+
+    #[test]
+    fn usage_errors_are_one_line() {
+        let usage_error = |args: &[&str]| {
+            let error = parse_from(args).expect_err("invalid usage");
+            match error.kind() {
+                ErrorKind::MissingSubcommand => missing_subcommand_message(&error),
+                _ => one_line_message(&error.to_string()),
+            }
+        };
+        assert_eq!(
+            usage_error(&["hubbub", "fleet"]),
+            "missing command, one of: client, demo, report, runs; see --help"
+        );
+        let blob = usage_error(&["hubbub", "blob", "--at", "127.0.0.1:9500"]);
+        assert!(blob.starts_with("missing command, one of: factor, palindrome, fib"), "{blob}");
+        assert!(!blob.contains("in-session"), "{blob}");
+        for args in [["hubbub", "bench"], ["hubbub", "persistent"]] {
+            assert!(usage_error(&args).starts_with("missing command, one of: "), "{args:?}");
+        }
+        let cases = [
+            (&["hubbub", "ping", "-c", "0"][..], "must be a positive integer, such as 4"),
+            (&["hubbub", "persistent", "ping", "-c", "0"], "must be a positive integer, such as 4"),
+            (&["hubbub", "blob", "busy", "--clients", "x"], "must be an integer, such as 10"),
+            (&["hubbub", "fleet", "client", "--chunk-size", "10MB"], "try a number of MB, such as 10"),
+            (&["hubbub", "fleet", "client", "--runtime", "inf"], "try 500ms, 5s or 2m"),
+            (&["hubbub", "fleet", "client", "--runtime", "abc"], "try 500ms, 5s or 2m"),
+            (&["hubbub", "-t", ".2s", "ping"], "try 500ms, 5s or 2m"),
+        ];
+        for (args, hint) in cases {
+            let message = usage_error(args);
+            assert!(message.contains(hint), "{message}");
+            for jargon in ["literal", "expected", "non-zero", "Duration", "digit"] {
+                assert!(!message.contains(jargon), "{message}");
+            }
+        }
+        assert_eq!(
+            usage_error(&["hubbub", "channel"]),
+            "unrecognized subcommand 'channel'; tip: a similar subcommand exists: 'channels' (see --help)"
+        );
+        assert_eq!(
+            usage_error(&["hubbub", "who"]),
+            "the following required arguments were not provided: <CHANNEL> (see --help)"
+        );
+    }
+
+    #[test]
+    fn duration_options_are_bounded() {
+        let is_duration =
+            |arg: &&clap::Arg| arg.get_value_parser().type_id() == std::any::TypeId::of::<Duration>();
+        let mut checked = 0;
+        for (path, command) in descendants(&Cli::command(), "hubbub") {
+            let options = command.get_arguments().filter(is_duration).filter_map(clap::Arg::get_long);
+            for long in options.chain(["timeout"]) {
+                let option = [format!("--{long}"), "1e19".to_owned()];
+                let args = path.split(' ').map(str::to_owned).chain(option);
+                let error = Cli::try_parse_from(args).expect_err("duration is out of range");
+                assert!(error.to_string().contains("at most ten years"), "{path} --{long}: {error}");
+                checked += 1;
+            }
+        }
+        assert!(checked > 40, "only {checked} options were checked");
+    }
+}

@@ -1,0 +1,418 @@
+//! The access control commands: `account`, `token`, `allow`, `deny`, `kick`, `ban` and `unban`.
+
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use hubbub_console::credentials;
+use hubbub_console::output::{print_notice, Output};
+use crate::commands::admin::access;
+use hubbub_console::prompt;
+use clap::{Args, Subcommand};
+use hubbub_client::reply::{AccessReply, TokenReply};
+use hubbub_shared::protocol::access::{describe_change, Access};
+use hubbub_shared::encoding::escape::escape_text;
+use serde_json::value::RawValue;
+use serde_json::{json, Map, Value};
+use std::io::IsTerminal;
+
+/// Builds the parameters of a command, omitting those that are `None`.
+fn command_params<const N: usize>(args: [(&str, Option<String>); N]) -> Map<String, Value> {
+    let present = args.into_iter().filter_map(|(key, value)| Some((key.to_owned(), Value::from(value?))));
+    present.collect()
+}
+
+/// Joins rules with commas, or returns `None` if there are none.
+fn join_rules(can: &[String]) -> Option<String> {
+    (!can.is_empty()).then(|| can.join(","))
+}
+
+/// Joins words with spaces, or returns `None` if there are none.
+fn join_words(words: &[String]) -> Option<String> {
+    (!words.is_empty()).then(|| words.join(" "))
+}
+
+/// Manage accounts
+#[derive(Debug, Subcommand)]
+pub enum AccountCommand {
+    /// List accounts
+    #[command(after_help = "\
+Examples:
+  hubbub account list
+
+Only admins can see other accounts. Use hubbub access to see the access rules as well.")]
+    List,
+    /// Add an account
+    #[command(after_help = "\
+Examples:
+  hubbub account add ann --admin
+  hubbub account add bob --can 'read-write=>'
+  hubbub account add deploy --no-password --can 'publish=builds.>'
+
+Prompts for a password. If standard input is not a terminal, the password is read from its first line.")]
+    Add(AddArgs),
+    /// Change an account's role, password or permissions
+    #[command(after_help = "\
+Examples:
+  hubbub account change bob --admin
+  hubbub account change bob --password
+  hubbub account change bob --can 'read=ops.>'")]
+    Change(ChangeArgs),
+    /// Delete an account with its tokens and rules
+    #[command(after_help = "\
+Examples:
+  hubbub account delete bob
+
+The account's connections are closed immediately.")]
+    Delete(DeleteArgs),
+    /// Change your own password
+    #[command(after_help = "\
+Examples:
+  hubbub account password")]
+    Password(PasswordArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct AddArgs {
+    /// Account name
+    #[arg(value_name = "NAME")]
+    account: String,
+    /// Make the account an admin
+    #[arg(long)]
+    admin: bool,
+    /// Create the account without a password, for token logins only
+    #[arg(long)]
+    no_password: bool,
+    /// Grant a permission, such as read=ops.> or read-write=> (repeatable)
+    #[arg(long, value_name = "ACCESS=SUBJECT")]
+    can: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct ChangeArgs {
+    /// Account name
+    #[arg(value_name = "NAME")]
+    account: String,
+    /// Make the account an admin
+    #[arg(long)]
+    admin: bool,
+    /// Make the account a regular user, subject to access rules
+    #[arg(long, conflicts_with = "admin")]
+    user: bool,
+    /// Prompt for a new password
+    #[arg(long)]
+    password: bool,
+    /// Grant a permission, such as read=ops.>, keeping other rules (repeatable)
+    #[arg(long, value_name = "ACCESS=SUBJECT")]
+    can: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct DeleteArgs {
+    /// Account name
+    #[arg(value_name = "NAME")]
+    account: String,
+}
+
+#[derive(Debug, Args)]
+pub struct PasswordArgs {}
+
+/// Runs `hubbub account`.
+pub async fn account(globals: &Globals, command: AccountCommand) -> Result<(), Failure> {
+    match command {
+        AccountCommand::List => access::list_accounts(globals).await,
+        AccountCommand::Add(args) => add(globals, args).await,
+        AccountCommand::Change(args) => change(globals, args).await,
+        AccountCommand::Delete(DeleteArgs { account }) => {
+            let params = command_params([("action", Some("delete".into())), ("name", Some(account.clone()))]);
+            globals.run_admin_command("account", params, &format!("deleted {account}")).await
+        }
+        AccountCommand::Password(_) => change_password(globals).await,
+    }
+}
+
+async fn add(globals: &Globals, args: AddArgs) -> Result<(), Failure> {
+    let client = globals.connect_as_admin().await?;
+
+    // Check for predictable errors before prompting for a password.
+    let existing: AccessReply = client.command("access", ()).await?;
+    if !args.admin && existing.accounts.is_empty() {
+        let name = escape_text(&args.account);
+        let message = format!("the first account must be an admin: hubbub account add {name} --admin");
+        return Err(Failure::usage(message));
+    }
+    if existing.accounts.iter().any(|account| account.name.eq_ignore_ascii_case(&args.account)) {
+        let name = escape_text(&args.account);
+        return Err(Failure::usage(format!("account {name} already exists; see hubbub account change")));
+    }
+
+    let qualifier = format!("for {}", escape_text(&args.account));
+    let password = if args.no_password { None } else { Some(prompt::read_new_password(&qualifier)?) };
+    let params = command_params([
+        ("action", Some("add".into())),
+        ("name", Some(args.account.clone())),
+        ("role", args.admin.then(|| "admin".into())),
+        ("can", join_rules(&args.can)),
+        ("password", password),
+    ]);
+    let message = format!("added {}\n", escape_text(&args.account));
+    globals.run_command_on(client, "account", params, |_: &Value, out| out.text(&message)).await?;
+
+    if !args.admin && args.can.is_empty() {
+        print_notice(&format!(
+            "{0} has only the permissions granted to everyone; to grant more: hubbub allow {0} '>' read-write",
+            args.account
+        ));
+    }
+    Ok(())
+}
+
+async fn change(globals: &Globals, args: ChangeArgs) -> Result<(), Failure> {
+    if !(args.admin || args.user || args.password) && args.can.is_empty() {
+        return Err(Failure::usage("nothing to change: pass --admin, --user, --password or --can"));
+    }
+
+    let qualifier = format!("for {}", escape_text(&args.account));
+    let password = if args.password { Some(prompt::read_new_password(&qualifier)?) } else { None };
+    let role = if args.admin { Some("admin") } else { args.user.then_some("user") };
+    let params = command_params([
+        ("action", Some("change".into())),
+        ("name", Some(args.account.clone())),
+        ("role", role.map(str::to_owned)),
+        ("can", join_rules(&args.can)),
+        ("password", password),
+    ]);
+    globals.run_admin_command("account", params, &format!("changed {}", args.account)).await
+}
+
+/// Changes the user's own password. The hub requires a login with the current password for this.
+async fn change_password(globals: &Globals) -> Result<(), Failure> {
+    let saved = credentials::find(&globals.addresses(None).join(","))?;
+    let name = match (&globals.name, &saved) {
+        (Some(name), _) => name.clone(),
+        (None, Some(saved)) => saved.account.clone(),
+        (None, None) if std::io::stdin().is_terminal() => prompt::read_text("Name")?,
+        (None, None) => return Err(Failure::usage("not logged in; specify your account with --name")),
+    };
+    let old = prompt::read_secret(&format!("Current password for {}", escape_text(&name)))?;
+    let client = globals.connect_with(OnDisconnect::Exit, |options| options.login(&name, old)).await?;
+    let new = prompt::read_new_password("")?;
+    let reply: Box<RawValue> = client.command("password", json!({ "password": new })).await?;
+
+    // The saved token was revoked with the old password.
+    if let Some(mut saved) = saved.filter(|saved| saved.account.eq_ignore_ascii_case(&name)) {
+        saved.token = crate::commands::login::create_machine_token(globals, &client, &saved.account).await?;
+        credentials::save(&globals.addresses(None).join(","), Some(&saved))?;
+    }
+    let _ = client.close().await;
+
+    let mut out = Output::new();
+    if globals.json {
+        out.json(&reply)?;
+    } else {
+        out.text("password changed; your other logins were revoked, along with their tokens and schedules\n")?;
+    }
+    out.flush()
+}
+
+/// Manage access tokens
+#[derive(Debug, Subcommand)]
+pub enum TokenCommand {
+    /// List tokens, without their secrets
+    #[command(after_help = "\
+Examples:
+  hubbub token list
+  hubbub token list deploy
+
+Only admins can see the tokens of other accounts.")]
+    List {
+        /// List only the tokens of this account
+        account: Option<String>,
+    },
+    /// Create a token and print it
+    #[command(after_help = "\
+Examples:
+  hubbub token create deploy --label ci --expires 90d
+  hubbub token create ann --can 'publish=builds.>'
+  HUBBUB_TOKEN=$(hubbub token create deploy) ./deploy.sh
+
+The token is shown only once.")]
+    Create(CreateTokenArgs),
+    /// Delete a token and disconnect the clients that use it
+    #[command(after_help = "\
+Examples:
+  hubbub token delete 3f9c01d2ab45
+
+Use hubbub token list to find the ID.")]
+    Delete(DeleteTokenArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct CreateTokenArgs {
+    /// Account that the token authenticates as
+    account: String,
+    /// Description of the token
+    #[arg(long, value_name = "TEXT")]
+    label: Option<String>,
+    /// Restrict the token to a permission, such as publish=builds.> (repeatable)
+    #[arg(long, value_name = "ACCESS=SUBJECT")]
+    can: Vec<String>,
+    /// Expiration time, or a duration such as 90d
+    #[arg(long, value_name = "TIME")]
+    expires: Option<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct DeleteTokenArgs {
+    /// Token ID
+    id: String,
+}
+
+/// Runs `hubbub token`.
+pub async fn token(globals: &Globals, command: TokenCommand) -> Result<(), Failure> {
+    let args = match command {
+        TokenCommand::Delete(DeleteTokenArgs { id }) => {
+            let params = command_params([("action", Some("delete".into())), ("of", Some(id.clone()))]);
+            let label = if id.starts_with("tk_") { "the token" } else { &id };
+            return globals.run_admin_command("token", params, &format!("deleted {label}")).await;
+        }
+        TokenCommand::List { account } => return access::list_tokens(globals, account.as_deref()).await,
+        TokenCommand::Create(args) => args,
+    };
+
+    let params = command_params([
+        ("action", Some("create".into())),
+        ("of", Some(args.account)),
+        ("label", args.label),
+        ("can", join_rules(&args.can)),
+        ("expires", args.expires),
+    ]);
+    let client = globals.connect_as_admin().await?;
+    globals
+        .run_command_on(client, "token", params, |reply: &TokenReply, out| {
+            out.text(&format!("{}\n", escape_text(&reply.token)))?;
+            out.flush()?;
+            print_notice(&format!(
+                "save this token now, as it will not be shown again; pass it to programs in HUBBUB_TOKEN, and revoke it with hubbub token delete {}",
+                reply.id
+            ));
+            Ok(())
+        })
+        .await
+}
+
+/// Grant access to a channel, service or user
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub allow ann 'team.>' read-write
+  hubbub allow everyone status read
+  hubbub allow deploy service:restart write
+  hubbub allow ann 'team.>' default       (removes the rule)")]
+pub struct AllowArgs {
+    /// Account name, or everyone
+    who: String,
+    /// Channel, pattern, service:NAME or person:NAME; > matches all of them
+    subject: String,
+    /// read, write, read-write, none, or default to remove the rule
+    access: String,
+}
+
+/// Runs `hubbub allow`.
+pub async fn allow(globals: &Globals, args: AllowArgs) -> Result<(), Failure> {
+    let AllowArgs { who, subject, access } = args;
+    let granted = (!access.eq_ignore_ascii_case("default")).then(|| access.parse()).transpose();
+    let message = confirmation(&who, &subject, granted.unwrap_or_default());
+    let params = command_params([("who", Some(who)), ("subject", Some(subject)), ("access", Some(access))]);
+    globals.run_admin_command("allow", params, &message).await
+}
+
+/// Returns the confirmation for a changed rule. It is empty for an invalid subject, which the hub
+/// rejects anyway.
+fn confirmation(who: &str, subject: &str, access: Option<Access>) -> String {
+    subject.parse().map(|subject| describe_change(who, &subject, access)).unwrap_or_default()
+}
+
+/// Deny access to a channel, service or user
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub deny everyone 'team.private.>'
+  hubbub deny bob service:deploy
+
+Subscriptions that are no longer allowed are canceled immediately.")]
+pub struct DenyArgs {
+    /// Account name, or everyone
+    who: String,
+    /// Channel, pattern, service:NAME or person:NAME; > matches all of them
+    subject: String,
+}
+
+/// Runs `hubbub deny`.
+pub async fn deny(globals: &Globals, args: DenyArgs) -> Result<(), Failure> {
+    let message = confirmation(&args.who, &args.subject, Some(Access::None));
+    globals.run_admin_command("deny", command_params([("who", Some(args.who)), ("subject", Some(args.subject))]), &message).await
+}
+
+/// Disconnect a client
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub kick bob
+  hubbub kick bob please update your script
+
+The client can reconnect. Use hubbub ban to prevent that.")]
+pub struct KickArgs {
+    /// Client name
+    #[arg(value_name = "NAME")]
+    client: String,
+    /// Reason to send to the client
+    #[arg(allow_hyphen_values = true)]
+    reason: Vec<String>,
+}
+
+/// Runs `hubbub kick`.
+pub async fn kick(globals: &Globals, args: KickArgs) -> Result<(), Failure> {
+    let message = format!("kicked {}", args.client);
+    let params = command_params([("name", Some(args.client)), ("reason", join_words(&args.reason))]);
+    globals.run_admin_command("kick", params, &message).await
+}
+
+/// Ban an account or IP address
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub ban bob
+  hubbub ban 10.0.0.7 --for 1h too many connections")]
+pub struct BanArgs {
+    /// Account name or IP address
+    #[arg(value_name = "NAME|ADDRESS")]
+    target: String,
+    /// End time of the ban, or a duration such as 1h [default: permanent]
+    #[arg(long = "for", value_name = "TIME")]
+    until: Option<String>,
+    /// Reason to send to the client
+    reason: Vec<String>,
+}
+
+/// Runs `hubbub ban`.
+pub async fn ban(globals: &Globals, args: BanArgs) -> Result<(), Failure> {
+    let message = format!("banned {}", args.target);
+    let params = command_params([("whom", Some(args.target)), ("for", args.until), ("reason", join_words(&args.reason))]);
+    globals.run_admin_command("ban", params, &message).await
+}
+
+/// Remove a ban
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub unban bob")]
+pub struct UnbanArgs {
+    /// Account name or IP address
+    #[arg(value_name = "NAME|ADDRESS")]
+    target: String,
+}
+
+/// Runs `hubbub unban`.
+pub async fn unban(globals: &Globals, args: UnbanArgs) -> Result<(), Failure> {
+    let message = format!("unbanned {}", args.target);
+    globals.run_admin_command("unban", command_params([("whom", Some(args.target))]), &message).await
+}

@@ -1,0 +1,106 @@
+//! `hubbub mqtt`: lists and deletes retained messages and persistent sessions.
+
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use crate::commands::lists::print_list;
+use hubbub_console::table::{Align, Table};
+use clap::Subcommand;
+use hubbub_client::reply::{RetainedReply, SessionsReply};
+use hubbub_client::Client;
+use hubbub_shared::encoding::escape::escape_text;
+use serde_json::{json, Value};
+
+#[derive(Debug, Subcommand)]
+pub enum MqttCommand {
+    /// List retained messages
+    #[command(after_help = "Example:\n  hubbub mqtt retained 'home.>'")]
+    Retained {
+        /// List only channels that match this pattern
+        pattern: Option<String>,
+    },
+    /// Delete a retained message
+    #[command(after_help = "Example:\n  hubbub mqtt unretain home.kitchen.temp")]
+    Unretain {
+        /// Channel name
+        channel: String,
+    },
+    /// List persistent sessions
+    #[command(after_help = "Example:\n  hubbub mqtt sessions")]
+    Sessions {
+        /// List only sessions with this client ID or client name
+        client: Option<String>,
+    },
+    /// Delete a persistent session and its queued messages
+    #[command(after_help = "Example:\n  hubbub mqtt discard 17")]
+    Discard {
+        /// Session ID, as shown by hubbub mqtt sessions
+        id: String,
+    },
+}
+
+/// Runs `hubbub mqtt`.
+pub async fn run(globals: &Globals, command: MqttCommand) -> Result<(), Failure> {
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    // Ignore a failure: the hub rejects the command if the user lacks permission.
+    let _ = globals.login_as_operator(&client).await;
+    match command {
+        MqttCommand::Retained { pattern } => retained(globals, client, pattern).await,
+        MqttCommand::Sessions { client: name } => sessions(globals, client, name).await,
+        MqttCommand::Discard { id } => {
+            let confirmation = format!("discarded session {}\n", escape_text(&id));
+            globals
+                .run_command_on(client, "discard", json!({ "session_id": id }), |_: &Value, out| out.text(&confirmation))
+                .await
+        }
+        MqttCommand::Unretain { channel } => {
+            let confirmation = format!("deleted the retained message of {}\n", escape_text(&channel));
+            globals
+                .run_command_on(client, "unretain", json!({ "channel": channel }), |_: &Value, out| out.text(&confirmation))
+                .await
+        }
+    }
+}
+
+async fn retained(globals: &Globals, client: Client, pattern: Option<String>) -> Result<(), Failure> {
+    let params = pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
+    let command = globals.run_command_on(client, "retained", params, |list: &RetainedReply, out| {
+        let mut table = Table::new(&[
+            ("CHANNEL", Align::Left),
+            ("BYTES", Align::Right),
+            ("PUBLISHED", Align::Left),
+            ("EXPIRES", Align::Left),
+        ]);
+        for message in &list.retained {
+            let expires = message.expires_at.clone().unwrap_or_default();
+            table.add_row([message.channel.clone(), message.bytes.to_string(), message.at.clone(), expires]);
+        }
+        print_list(out, &table.render(out.style), "no retained messages", list.truncated, &[])
+    });
+    command.await
+}
+
+async fn sessions(globals: &Globals, client: Client, name: Option<String>) -> Result<(), Failure> {
+    let params = name.map_or(json!({}), |name| json!({ "name": name }));
+    let command = globals.run_command_on(client, "sessions", params, |list: &SessionsReply, out| {
+        let mut table = Table::new(&[
+            ("ID", Align::Left),
+            ("NAME", Align::Left),
+            ("CLIENT ID", Align::Left),
+            ("SUBSCRIPTIONS", Align::Right),
+            ("QUEUED", Align::Right),
+            ("EXPIRES", Align::Left),
+        ]);
+        for session in &list.sessions {
+            table.add_row([
+                session.id.clone(),
+                session.name.clone(),
+                escape_text(&session.client_id).to_string(),
+                session.subscriptions.to_string(),
+                session.queued.to_string(),
+                session.expires_at.clone().unwrap_or_else(|| "connected".to_owned()),
+            ]);
+        }
+        print_list(out, &table.render(out.style), "no persistent sessions", list.truncated, &[])
+    });
+    command.await
+}

@@ -1,0 +1,314 @@
+//! `hubbub bench pub`: runs publishers, and optionally subscribers that verify delivery.
+
+use super::tally::Tally;
+use super::receiver::{Receiver, Item};
+use super::report::{Latencies, Report, Role};
+use super::common::{connect, parse_size, spawn, sleep_until, with_progress, MAX_CLIENTS, DEFAULT_TIMEOUT};
+use super::schedule::{share, Schedule};
+use super::stamp::{self, Stamp};
+use super::window::Window;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::print_notice;
+use hubbub_console::units::{parse_count, format_count};
+use async_io::Timer;
+use clap::Args;
+use futures::future::{join_all, try_join_all};
+use futures::{pin_mut, select_biased, FutureExt, StreamExt};
+use hubbub_client::{Client, Error, Event, Events};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// The number of messages between checks for errors from the hub.
+const MESSAGES_PER_CHECK: u64 = 256;
+
+/// Benchmark publishing, with or without subscribers
+///
+/// With --subs, measures the latency from the publishers to each subscriber and counts lost
+/// messages. With --rate, messages are scheduled at even intervals, and latency is measured from
+/// the scheduled time, even if a message is sent late. Without --rate, publishers send as fast as
+/// possible, up to --window messages ahead of the slowest subscriber, so the latency is that of a
+/// full window.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub bench pub test                       throughput without subscribers
+  hubbub bench pub test --subs 1              throughput with one
+  hubbub bench pub test --pubs 4 --subs 50 --msgs 20k --size 1024
+  hubbub bench pub test --subs 4 --rate 10k   latency at this rate
+  hubbub bench pub test --ack --json | jq .acknowledged_us.p99")]
+pub struct PubArgs {
+    /// Channel name
+    channel: String,
+    /// Total number of messages across all publishers
+    #[arg(long, value_name = "N", default_value = "100k", value_parser = parse_count)]
+    msgs: u64,
+    /// Message size in bytes
+    #[arg(long, value_name = "B", default_value = "128", value_parser = parse_size)]
+    size: usize,
+    /// Number of publishers, each with its own connection
+    #[arg(long, value_name = "P", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
+    pubs: u64,
+    /// Number of subscribers, each with its own connection; each receives all messages
+    #[arg(long, value_name = "S", default_value = "0", value_parser = clap::value_parser!(u64).range(0..=MAX_CLIENTS))]
+    subs: u64,
+    /// Total messages per second across all publishers [default: unlimited]
+    #[arg(long, value_name = "R", value_parser = parse_count)]
+    rate: Option<u64>,
+    /// Wait for each acknowledgment and measure its latency
+    #[arg(long)]
+    ack: bool,
+    /// Maximum messages in flight per subscriber, without --rate [default: 1000, fewer for large
+    /// messages]
+    #[arg(long, value_name = "N", value_parser = parse_count)]
+    window: Option<u64>,
+}
+
+/// The state shared by all benchmark tasks.
+struct Benchmark {
+    args: PubArgs,
+    start: Instant,
+    schedule: Schedule,
+    window: Option<Window>,
+    idle_timeout: Duration,
+    sent: AtomicU64,
+    received: AtomicU64,
+    /// Set once the hub has accepted the messages of all publishers.
+    published: AtomicBool,
+}
+
+/// Runs `hubbub bench pub`.
+pub async fn run(globals: &Globals, args: PubArgs) -> Result<(), Failure> {
+    let mut publishers = Vec::new();
+    let mut totals = Vec::new();
+    let mut subscribers = Vec::new();
+    for number in 0..args.pubs {
+        let client = connect(globals, "pub", number + 1).await?;
+        totals.push((client.name(), share(args.msgs, args.pubs, number)));
+        publishers.push(client);
+    }
+
+    let idle_timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    for number in 0..args.subs {
+        let client = connect(globals, "sub", number + 1).await?;
+        let receiver = Receiver::subscribe(&client, std::slice::from_ref(&args.channel), idle_timeout).await?;
+        subscribers.push((receiver, client));
+    }
+
+    let bounded = args.subs > 0 && args.rate.is_none();
+    let start = Instant::now();
+    let bench = Arc::new(Benchmark {
+        start,
+        schedule: Schedule::new(start, args.rate),
+        window: bounded.then(|| Window::new(args.pubs, args.subs, window_size(&args) / args.pubs)),
+        idle_timeout,
+        sent: AtomicU64::new(0),
+        received: AtomicU64::new(0),
+        published: AtomicBool::new(false),
+        args,
+    });
+    let publishing: Vec<_> =
+        (0..).zip(publishers).map(|(index, client)| spawn(publish(bench.clone(), index, client))).collect();
+    let receiving: Vec<_> = (0..)
+        .zip(subscribers)
+        .map(|(index, (receiver, client))| spawn(receive(bench.clone(), index, receiver, client, Tally::new(totals.clone()))))
+        .collect();
+
+    let work = async {
+        let sent = try_join_all(publishing).await?;
+        bench.published.store(true, Ordering::Relaxed);
+        Ok::<_, Failure>((sent, join_all(receiving).await))
+    };
+    let total = bench.args.msgs * bench.args.subs.max(1);
+    let counter = if bench.args.subs > 0 { &bench.received } else { &bench.sent };
+    let (sent, received) = with_progress(work, total, || counter.load(Ordering::Relaxed)).await?;
+    report(&bench, &sent, &received).finish(globals.json)
+}
+
+/// The results of one publisher.
+struct PublisherStats {
+    elapsed: Duration,
+    ack_latencies: Latencies,
+}
+
+/// Sends one publisher's share of the messages and waits until the hub has accepted them.
+async fn publish(bench: Arc<Benchmark>, index: u64, client: Client) -> Result<PublisherStats, Failure> {
+    let args = &bench.args;
+    let mut events = client.events();
+    let mut text = stamp::blank(args.size);
+    let mut ack_latencies = Latencies::new();
+    let mut limit = 0;
+    for number in 0..share(args.msgs, args.pubs, index) {
+        let sent_at = match bench.schedule.due(number * args.pubs + index) {
+            Some(due) => {
+                sleep_until(due).await;
+                due
+            }
+            None => {
+                limit = wait_for_window(&bench, index, number, limit, &mut events).await?;
+                Instant::now()
+            }
+        };
+        Stamp { at: sent_at - bench.start, number }.write(&mut text);
+        let message = client.publish_with(&args.channel, &text);
+        if args.ack {
+            message.send().await?;
+            ack_latencies.record(sent_at.elapsed());
+        } else {
+            message.send_unacked().await?;
+        }
+        bench.sent.fetch_add(1, Ordering::Relaxed);
+        if number % MESSAGES_PER_CHECK == 0 {
+            check_events(&mut events)?;
+        }
+    }
+
+    client.flush().await?;
+    let elapsed = bench.start.elapsed();
+    let _ = client.close().await;
+    Ok(PublisherStats { elapsed, ack_latencies })
+}
+
+/// Returns the maximum number of messages in flight to a subscriber.
+fn window_size(args: &PubArgs) -> u64 {
+    /// Enough messages to keep both sides busy.
+    const MAX_MESSAGES: u64 = 1_000;
+    /// Half of the hub's default queue limit per client.
+    const MAX_BYTES: u64 = 4 << 20;
+    /// The approximate overhead per message.
+    const ENVELOPE_BYTES: u64 = 256;
+    args.window.unwrap_or_else(|| (MAX_BYTES / (args.size as u64 + ENVELOPE_BYTES)).clamp(1, MAX_MESSAGES))
+}
+
+/// Waits until the window permits message `number`, and returns the new limit. Fails on a hub error
+/// or a stalled subscriber.
+async fn wait_for_window(bench: &Benchmark, index: u64, number: u64, limit: u64, events: &mut Events) -> Result<u64, Failure> {
+    let Some(window) = bench.window.as_ref().filter(|_| number >= limit) else { return Ok(limit) };
+    if let Some(limit) = window.wait_for_capacity(index as usize, number, limit).now_or_never() {
+        return Ok(limit);
+    }
+    let capacity = window.wait_for_capacity(index as usize, number, limit).fuse();
+    let timeout = FutureExt::fuse(Timer::after(bench.idle_timeout));
+    pin_mut!(capacity, timeout);
+    loop {
+        select_biased! {
+            limit = capacity => return Ok(limit),
+            event = events.next().fuse() => check_event(event)?,
+            _ = timeout => {
+                let (size, waited) = (window_size(&bench.args), humantime::format_duration(bench.idle_timeout));
+                let message = format!("a subscriber received none of the {size} messages in flight within {waited}");
+                return Err(Failure::new(Exit::Rejected, message));
+            }
+        }
+    }
+}
+
+/// Fails if a pending event reports an error or a disconnect.
+fn check_events(events: &mut Events) -> Result<(), Failure> {
+    while let Some(Some(event)) = events.next().now_or_never() {
+        check_event(Some(event))?;
+    }
+    Ok(())
+}
+
+fn check_event(event: Option<Event>) -> Result<(), Failure> {
+    match event {
+        Some(Event::Rejected(error)) => Err(error.into()),
+        Some(Event::Disconnected { reason }) => Err(Error::Disconnected { reason }.into()),
+        None => Err(Failure::new(Exit::NoConnection, "connection closed")),
+        Some(_) => Ok(()),
+    }
+}
+
+/// The results of one subscriber.
+struct SubscriberStats {
+    tally: Tally,
+    gaps: u64,
+    last: Duration,
+    latencies: Latencies,
+}
+
+/// Receives until all messages have arrived, the subscription goes idle or the connection closes.
+async fn receive(bench: Arc<Benchmark>, index: usize, mut receiver: Receiver, client: Client, mut tally: Tally) -> SubscriberStats {
+    let mut gaps = 0;
+    let mut last = Duration::ZERO;
+    let mut latencies = Latencies::new();
+    let mut idle_periods = 0;
+    while !tally.is_complete() {
+        match receiver.next().await {
+            Item::Message(message) => {
+                let stamp = Stamp::read(message.data.get());
+                let Some((publisher, position)) = tally.record(&message.from, stamp) else { continue };
+                last = bench.start.elapsed();
+                latencies.record(last.saturating_sub(stamp.map_or(last, |stamp| stamp.at)));
+                bench.received.fetch_add(1, Ordering::Relaxed);
+                if let Some(window) = &bench.window {
+                    window.advance(index, publisher, position);
+                }
+            }
+            Item::Gap(missed) => gaps += missed,
+            // The first idle period may have started before the publishers finished.
+            Item::Idle if bench.published.load(Ordering::Relaxed) => {
+                idle_periods += 1;
+                if idle_periods > 1 {
+                    print_notice(&format!("subscriber {} timed out", index + 1));
+                    break;
+                }
+            }
+            Item::Idle => {}
+            Item::Closed => {
+                print_notice(&format!("subscriber {} lost its connection: {}", index + 1, receiver.close_reason()));
+                break;
+            }
+        }
+    }
+
+    if let Some(window) = &bench.window {
+        window.remove_subscriber(index);
+    }
+    drop(receiver);
+    let _ = client.close().await;
+    SubscriberStats { tally, gaps, last, latencies }
+}
+
+fn report(bench: &Benchmark, sent: &[PublisherStats], received: &[SubscriberStats]) -> Report {
+    let args = &bench.args;
+    let role = |name, clients, messages, time: Option<Duration>| {
+        let bytes = messages * args.size as u64;
+        Role { name, clients, messages, bytes, time: time.unwrap_or_default() }
+    };
+    let mut roles = vec![role("publishers", args.pubs, args.msgs, sent.iter().map(|s| s.elapsed).max())];
+    let (mut latencies, mut counts) = (Vec::new(), Vec::new());
+    if args.ack {
+        latencies.push(("acknowledged", merge(sent.iter().map(|s| &s.ack_latencies))));
+    }
+    let mut error = String::new();
+    if args.subs > 0 {
+        let total = |count: fn(&SubscriberStats) -> u64| received.iter().map(count).sum::<u64>();
+        let messages = total(|r| r.tally.received);
+        roles.push(role("subscribers", args.subs, messages, received.iter().map(|r| r.last).max()));
+        latencies.push(("end to end", merge(received.iter().map(|r| &r.latencies))));
+        let (lost, repeated) = (total(|r| r.tally.missing()), total(|r| r.tally.repeated));
+        counts.push(("lost", lost));
+        counts.push(("gaps", total(|r| r.gaps)));
+        counts.push(("repeated", repeated));
+        counts.push(("others", total(|r| r.tally.unrelated)));
+        if lost > 0 || repeated > 0 {
+            let expected = format_count(args.msgs * args.subs);
+            error =
+                format!("of {expected} messages, {} were lost and {} repeated", format_count(lost), format_count(repeated));
+        }
+    }
+    let since = if args.rate.is_some() { "due" } else { "sending" };
+    let target = args.channel.clone();
+    Report { kind: "pub", target, roles, latencies, since, rate: args.rate, counts, error }
+}
+
+fn merge<'a>(histograms: impl Iterator<Item = &'a Latencies>) -> Latencies {
+    let mut sum = Latencies::new();
+    for latencies in histograms {
+        sum.add(latencies);
+    }
+    sum
+}

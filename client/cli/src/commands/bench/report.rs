@@ -1,0 +1,290 @@
+//! Benchmark results, printed as tables or as one line of JSON.
+
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::Output;
+use hubbub_console::style::Style;
+use hubbub_console::table::{Align, Table};
+use hubbub_console::units::{format_count, format_latency};
+use hdrhistogram::Histogram;
+use serde_json::{json, Map, Value};
+use std::time::Duration;
+
+/// The largest recordable latency: one hour. Values are recorded with three significant digits.
+const MAX_LATENCY_NS: u64 = 3_600_000_000_000;
+/// The reported percentiles, with their column titles and JSON keys.
+const PERCENTILES: [(f64, &str, &str); 4] =
+    [(50.0, "P50", "p50"), (90.0, "P90", "p90"), (99.0, "P99", "p99"), (99.9, "P99.9", "p99_9")];
+
+/// A latency histogram.
+#[derive(Debug, Clone)]
+pub struct Latencies(Histogram<u64>);
+
+impl Latencies {
+    pub fn new() -> Self {
+        Latencies(Histogram::new_with_bounds(1, MAX_LATENCY_NS, 3).expect("histogram bounds are valid"))
+    }
+
+    pub fn record(&mut self, latency: Duration) {
+        self.0.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+    }
+
+    pub fn add(&mut self, other: &Latencies) {
+        self.0.add(&other.0).expect("histograms have the same bounds");
+    }
+
+    /// Returns the latency at a percentile between 0 and 100.
+    pub fn percentile(&self, percentile: f64) -> Duration {
+        Duration::from_nanos(self.0.value_at_percentile(percentile).min(self.0.max()))
+    }
+
+    /// Returns the percentiles and the maximum as table cells, or `-` if the histogram is empty.
+    pub fn cells(&self) -> [String; 5] {
+        let [p50, p90, p99, p99_9] = PERCENTILES.map(|(percentile, ..)| self.percentile(percentile));
+        [p50, p90, p99, p99_9, self.max()].map(|latency| match self.count() {
+            0 => "-".to_owned(),
+            _ => format_latency(latency),
+        })
+    }
+
+    /// Returns the percentiles and the maximum in microseconds, as JSON fields.
+    pub fn json(&self) -> Map<String, Value> {
+        let all = PERCENTILES.map(|(percentile, _, key)| (key, self.percentile(percentile)));
+        let us = |latency: Duration| round(latency.as_nanos() as f64 / 1e3, 1).into();
+        all.into_iter().chain([("max", self.max())]).map(|(key, latency)| (key.to_owned(), us(latency))).collect()
+    }
+
+    pub fn max(&self) -> Duration {
+        Duration::from_nanos(self.0.max())
+    }
+
+    /// Returns the number of samples.
+    pub fn count(&self) -> u64 {
+        self.0.len()
+    }
+
+    /// Returns the recorded latencies in ascending order, each with its cumulative sample count.
+    pub fn cumulative_counts(&self) -> impl Iterator<Item = (Duration, u64)> + '_ {
+        self.0.iter_recorded().scan(0, |sum, step| {
+            *sum += step.count_at_value();
+            Some((Duration::from_nanos(step.value_iterated_to()), *sum))
+        })
+    }
+}
+
+/// The combined totals of the clients in one role, such as the publishers.
+#[derive(Debug)]
+pub struct Role {
+    pub name: &'static str,
+    pub clients: u64,
+    pub messages: u64,
+    /// The total payload size.
+    pub bytes: u64,
+    pub time: Duration,
+}
+
+/// The results of a benchmark.
+#[derive(Debug)]
+pub struct Report {
+    pub kind: &'static str,
+    /// The channels or the service.
+    pub target: String,
+    pub roles: Vec<Role>,
+    /// The latency histograms, each with the label from which its JSON key is derived.
+    pub latencies: Vec<(&'static str, Latencies)>,
+    /// The point from which latency is measured: `due` or `sending`.
+    pub since: &'static str,
+    /// The target rate of the first role, in messages per second.
+    pub rate: Option<u64>,
+    /// Additional counters, with their JSON keys.
+    pub counts: Vec<(&'static str, u64)>,
+    /// A description of lost or failed messages, or empty on success.
+    pub error: String,
+}
+
+impl Report {
+    /// Prints the report, then fails if it has an error.
+    pub fn finish(&self, json: bool) -> Result<(), Failure> {
+        let mut out = Output::new();
+        if json {
+            out.text(&format!("{}\n", self.json()))?;
+        } else {
+            out.text(&self.text(out.style))?;
+        }
+        out.flush()?;
+        match self.error.as_str() {
+            "" => Ok(()),
+            error => Err(Failure::new(Exit::Rejected, error)),
+        }
+    }
+
+    fn json(&self) -> Value {
+        let mut object = Map::new();
+        object.insert("bench".into(), self.kind.into());
+        object.insert("target".into(), self.target.as_str().into());
+        for role in &self.roles {
+            let rates = json!({
+                "clients": role.clients,
+                "messages": role.messages,
+                "bytes": role.bytes,
+                "seconds": round(role.time.as_secs_f64(), 6),
+                "messages_per_s": per_second(role.messages, role.time).map(|r| round(r, 1)),
+                "mib_per_s": mib_per_second(role.bytes, role.time).map(|r| round(r, 3)),
+            });
+            object.insert(role.name.into(), rates);
+        }
+        for (label, latencies) in &self.latencies {
+            let mut fields = latencies.json();
+            fields.insert("count".into(), latencies.count().into());
+            fields.insert("since".into(), self.since.into());
+            object.insert(format!("{}_us", label.replace(' ', "_")), fields.into());
+        }
+        if let Some(rate) = self.rate {
+            object.insert("rate".into(), rate.into());
+        }
+        for (label, count) in &self.counts {
+            object.insert((*label).into(), (*count).into());
+        }
+        object.into()
+    }
+
+    fn text(&self, style: Style) -> String {
+        let mut table = Table::new(&[
+            ("", Align::Left),
+            ("CLIENTS", Align::Right),
+            ("MESSAGES", Align::Right),
+            ("SECONDS", Align::Right),
+            ("MESSAGES/S", Align::Right),
+            ("MIB/S", Align::Right),
+        ]);
+        for role in &self.roles {
+            table.add_row([
+                role.name.to_owned(),
+                format_count(role.clients),
+                format_count(role.messages),
+                format!("{:.3}", role.time.as_secs_f64()),
+                per_second(role.messages, role.time).map_or("-".into(), |rate| format_count(rate.round() as u64)),
+                mib_per_second(role.bytes, role.time).map_or("-".into(), |rate| format!("{rate:.2}")),
+            ]);
+        }
+        let mut text = table.render(style);
+
+        let mut table = Table::new(&[
+            ("LATENCY", Align::Left),
+            (PERCENTILES[0].1, Align::Right),
+            (PERCENTILES[1].1, Align::Right),
+            (PERCENTILES[2].1, Align::Right),
+            (PERCENTILES[3].1, Align::Right),
+            ("MAX", Align::Right),
+        ]);
+        for (label, latencies) in &self.latencies {
+            let [p50, p90, p99, p99_9, max] = latencies.cells();
+            table.add_row([format!("{label}, from {}", self.since), p50, p90, p99, p99_9, max]);
+        }
+        let latencies = table.render(style);
+        if !latencies.is_empty() {
+            text.push('\n');
+            text.push_str(&latencies);
+        }
+
+        let counts = self.counts.iter().filter(|(label, n)| *label == "lost" || *n > 0);
+        let counts: Vec<String> = counts.map(|(label, n)| format!("{label} {}", format_count(*n))).collect();
+        if !counts.is_empty() {
+            text.push_str(&format!("\n{}\n", counts.join(", ")));
+        }
+        if let Some(warning) = self.rate_warning() {
+            text.push_str(&format!("{warning}\n"));
+        }
+        text
+    }
+
+    /// Returns a warning if the achieved rate is more than 5% below the target.
+    fn rate_warning(&self) -> Option<String> {
+        let (rate, role) = (self.rate?, self.roles.first()?);
+        let reached = per_second(role.messages, role.time)?;
+        (reached < rate as f64 * 0.95).then(|| {
+            format!(
+                "target rate was {}/s, but only {}/s was reached",
+                format_count(rate),
+                format_count(reached.round() as u64)
+            )
+        })
+    }
+}
+
+/// Returns the rate per second, or `None` if `time` is zero.
+pub fn per_second(count: u64, time: Duration) -> Option<f64> {
+    (!time.is_zero()).then(|| count as f64 / time.as_secs_f64())
+}
+
+fn mib_per_second(bytes: u64, time: Duration) -> Option<f64> {
+    per_second(bytes, time).map(|rate| rate / f64::from(1 << 20))
+}
+
+/// Rounds `value` to `digits` decimal places.
+pub fn round(value: f64, digits: i32) -> f64 {
+    let scale = 10f64.powi(digits);
+    (value * scale).round() / scale
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report() -> Report {
+        let mut latencies = Latencies::new();
+        for us in 1..=1000u64 {
+            latencies.record(Duration::from_micros(us));
+        }
+        let time = Duration::from_millis(500);
+        Report {
+            kind: "pub",
+            target: "ops".into(),
+            roles: vec![Role { name: "publishers", clients: 2, messages: 100_000, bytes: 1 << 20, time }],
+            latencies: vec![("end to end", latencies)],
+            since: "sending",
+            rate: Some(400_000),
+            counts: vec![("lost", 0), ("gaps", 0), ("repeated", 3)],
+            error: String::new(),
+        }
+    }
+
+    #[test]
+    fn text_report_shows_tables() {
+        assert_eq!(
+            report().text(Style::PLAIN),
+            "            CLIENTS  MESSAGES  SECONDS  MESSAGES/S  MIB/S\n\
+             publishers        2   100,000    0.500     200,000   2.00\n\
+             \n\
+             LATENCY                      P50     P90     P99   P99.9     MAX\n\
+             end to end, from sending  500 µs  900 µs  990 µs  1.0 ms  1.0 ms\n\
+             \n\
+             lost 0, repeated 3\n\
+             target rate was 400,000/s, but only 200,000/s was reached\n"
+        );
+    }
+
+    #[test]
+    fn json_report_is_one_object() {
+        let json = report().json();
+        assert_eq!(json["publishers"]["messages_per_s"], 200_000.0);
+        assert_eq!(json["publishers"]["mib_per_s"], 2.0);
+        assert_eq!(json["end_to_end_us"]["count"], 1000);
+        let p99 = json["end_to_end_us"]["p99"].as_f64().expect("a number");
+        assert!((989.0..991.0).contains(&p99), "{p99}");
+        assert_eq!((&json["lost"], &json["repeated"]), (&json!(0), &json!(3)));
+    }
+
+    #[test]
+    fn zero_duration_has_no_rate() {
+        assert_eq!(per_second(5, Duration::ZERO), None);
+        let roles =
+            vec![Role { name: "subscribers", clients: 1, messages: 1, bytes: 9, time: Duration::ZERO }];
+        let report = Report { roles, rate: None, latencies: Vec::new(), ..report() };
+        assert!(
+            report.text(Style::PLAIN).contains("1    0.000           -      -"),
+            "{}",
+            report.text(Style::PLAIN)
+        );
+        assert_eq!(report.json()["subscribers"]["mib_per_s"], Value::Null);
+    }
+}

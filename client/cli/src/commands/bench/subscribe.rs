@@ -1,0 +1,148 @@
+//! `hubbub bench sub`: runs subscribers for messages from external publishers.
+
+use super::receiver::{Receiver, Item};
+use super::report::{Report, Role};
+use super::common::{connect, spawn, with_progress, MAX_CLIENTS, DEFAULT_TIMEOUT};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::print_notice;
+use hubbub_console::units::{parse_count, format_count};
+use clap::Args;
+use futures::future::join_all;
+use hubbub_client::Client;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// Benchmark receiving from other publishers
+///
+/// Timing starts with the first message, however long it takes to arrive. The benchmark ends when
+/// all messages have arrived, or when none arrives within --timeout (5s by default). Missing
+/// messages count as lost.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub bench sub test                     while hubbub bench pub test runs
+  hubbub bench sub 'ops.>' --msgs 1M --subs 4
+  hubbub bench sub test --msgs 1k --timeout 1m --json | jq .subscribers")]
+pub struct SubArgs {
+    /// Channels or patterns
+    #[arg(required = true, value_name = "CHANNEL")]
+    channels: Vec<String>,
+    /// Number of messages for each subscriber to receive
+    #[arg(long, value_name = "N", default_value = "100k", value_parser = parse_count)]
+    msgs: u64,
+    /// Number of subscribers, each with its own connection
+    #[arg(long, value_name = "S", default_value = "1", value_parser = clap::value_parser!(u64).range(1..=MAX_CLIENTS))]
+    subs: u64,
+}
+
+/// The results of one subscriber.
+#[derive(Default)]
+struct SubscriberStats {
+    messages: u64,
+    bytes: u64,
+    gaps: u64,
+    first: Option<Instant>,
+    last: Option<Instant>,
+}
+
+/// Runs `hubbub bench sub`.
+pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
+    let idle_timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    let mut subscribers = Vec::new();
+    for number in 0..args.subs {
+        let client = connect(globals, "sub", number + 1).await?;
+        subscribers.push((Receiver::subscribe(&client, &args.channels, idle_timeout).await?, client));
+    }
+    print_notice(&format!("subscribed to {}", args.channels.join(" ")));
+
+    let received = Arc::new(AtomicU64::new(0));
+    let receiving: Vec<_> = (1..)
+        .zip(subscribers)
+        .map(|(number, (receiver, client))| spawn(receive(number, receiver, client, args.msgs, received.clone())))
+        .collect();
+    let total = args.msgs.saturating_mul(args.subs);
+    let results = with_progress(join_all(receiving), total, || received.load(Ordering::Relaxed)).await;
+    report(&args, &results).finish(globals.json)
+}
+
+async fn receive(number: u64, mut receiver: Receiver, client: Client, expected: u64, received: Arc<AtomicU64>) -> SubscriberStats {
+    let mut stats = SubscriberStats::default();
+    while stats.messages + stats.gaps < expected {
+        match receiver.next().await {
+            Item::Message(message) => {
+                let now = Instant::now();
+                stats.first.get_or_insert(now);
+                stats.last = Some(now);
+                stats.messages += 1;
+                stats.bytes += payload_bytes(message.data.get());
+                received.fetch_add(1, Ordering::Relaxed);
+            }
+            Item::Gap(missed) => stats.gaps += missed,
+            Item::Idle if stats.first.is_none() => {}
+            Item::Idle => {
+                print_notice(&format!("subscriber {number} timed out"));
+                break;
+            }
+            Item::Closed => {
+                print_notice(&format!("subscriber {number} lost its connection: {}", receiver.close_reason()));
+                break;
+            }
+        }
+    }
+    drop(receiver);
+    let _ = client.close().await;
+    stats
+}
+
+/// Returns the size of a JSON payload, excluding the quotes of a string.
+fn payload_bytes(json: &str) -> u64 {
+    json.len() as u64 - if json.starts_with('"') { 2 } else { 0 }
+}
+
+fn report(args: &SubArgs, results: &[SubscriberStats]) -> Report {
+    let total = |count: fn(&SubscriberStats) -> u64| results.iter().map(count).sum::<u64>();
+    let (messages, gaps) = (total(|r| r.messages), total(|r| r.gaps));
+    let first = results.iter().filter_map(|r| r.first).min();
+    let last = results.iter().filter_map(|r| r.last).max();
+    let time = first.zip(last).map_or(Duration::ZERO, |(first, last)| last - first);
+    let role = Role { name: "subscribers", clients: args.subs, messages, bytes: total(|r| r.bytes), time };
+    let expected = args.msgs.saturating_mul(args.subs);
+    let lost = expected.saturating_sub(messages);
+    let error = match lost {
+        0 => String::new(),
+        lost => format!("of {} messages, {} did not arrive", format_count(expected), format_count(lost)),
+    };
+    Report {
+        kind: "sub",
+        target: args.channels.join(" "),
+        roles: vec![role],
+        latencies: Vec::new(),
+        since: "",
+        rate: None,
+        counts: vec![("lost", lost), ("gaps", gaps)],
+        error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_messages_count_as_lost_without_gap_notice() {
+        let args = SubArgs { channels: vec!["a".into(), "b.*".into()], msgs: 10, subs: 2 };
+        let full = SubscriberStats { messages: 10, bytes: 100, ..SubscriberStats::default() };
+        let partial = SubscriberStats { messages: 7, bytes: 70, gaps: 2, ..SubscriberStats::default() };
+        let report = report(&args, &[full, partial]);
+        assert_eq!(report.counts, [("lost", 3), ("gaps", 2)]);
+        assert_eq!(report.error, "of 20 messages, 3 did not arrive");
+        assert_eq!(report.target, "a b.*");
+    }
+
+    #[test]
+    fn payload_size_excludes_string_quotes() {
+        assert_eq!((payload_bytes("\"abc\""), payload_bytes("{}"), payload_bytes("7")), (3, 2, 1));
+    }
+}

@@ -1,0 +1,381 @@
+//! Commands that print a list: `clients`, `servers`, `channels`, `who`, `services`, `groups` and
+//! `history`.
+
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{print_notice, print_error, OutputFormat, Output};
+use hubbub_console::render;
+use hubbub_console::table::{Align, Table};
+use crate::commands::messaging::transfer;
+use clap::{Args, ValueEnum};
+use hubbub_client::reply::{
+    ChannelsReply, ClientsReply, GroupsReply, HistoryReply, ServersReply, ServicesReply,
+};
+use hubbub_client::Message;
+use hubbub_shared::encoding::escape::escape_text;
+use serde_json::json;
+use std::io::IsTerminal;
+
+/// The connection state by which `clients` filters.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum State {
+    Open,
+    Closed,
+    All,
+}
+
+/// The servers whose clients are listed.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum Scope {
+    Server,
+    Cluster,
+}
+
+/// List clients
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub clients
+  hubbub clients 'bob*'
+  hubbub clients closed --limit 20
+  hubbub clients --json | jq -r '.clients[].name'")]
+pub struct ClientsArgs {
+    /// Filter by state (open, closed or all) and by name, where * matches any characters
+    #[arg(value_name = "STATE|PATTERN", num_args = 0..=2)]
+    filters: Vec<String>,
+    /// Maximum number of clients to list
+    #[arg(long, value_name = "N")]
+    limit: Option<u64>,
+    /// List the clients of this server or of the whole cluster
+    #[arg(long, value_enum)]
+    scope: Option<Scope>,
+}
+
+/// Runs `hubbub clients`.
+pub async fn clients(globals: &Globals, args: ClientsArgs) -> Result<(), Failure> {
+    let (state, pattern) = parse_filters(&args.filters)?;
+    let mut params = serde_json::Map::new();
+    let scope = args.scope.and_then(|s| s.to_possible_value()).map(|v| v.get_name().to_owned());
+    let state = state.and_then(|s| s.to_possible_value()).map(|v| v.get_name().to_owned());
+    for (key, value) in [
+        ("state", json!(state)),
+        ("match", json!(pattern)),
+        ("limit", json!(args.limit)),
+        ("scope", json!(scope)),
+    ] {
+        if !value.is_null() {
+            params.insert(key.to_owned(), value);
+        }
+    }
+
+    globals
+        .run_command("clients", params, |list: &ClientsReply, out| {
+            // Truncation is expected with an explicit limit, so do not warn about it.
+            let truncated = list.truncated && args.limit.is_none();
+            print_list(out, &render::clients(&list.clients, out.style), "no clients", truncated, &list.missing)
+        })
+        .await
+}
+
+/// Parses the arguments of `clients [open|closed|all] [PATTERN]`.
+fn parse_filters(filters: &[String]) -> Result<(Option<State>, Option<&str>), Failure> {
+    match filters {
+        [] => Ok((None, None)),
+        [filter] => match State::from_str(filter, true) {
+            Ok(state) => Ok((Some(state), None)),
+            Err(_) => Ok((None, Some(filter))),
+        },
+        [state, pattern, ..] => match State::from_str(state, true) {
+            Ok(state) => Ok((Some(state), Some(pattern))),
+            Err(_) => Err(Failure::usage(format!("invalid state \"{}\": expected open, closed or all", escape_text(state)))),
+        },
+    }
+}
+
+/// List the servers in the cluster
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub servers
+  hubbub servers --json | jq '.servers[] | select(.state != \"alive\")'")]
+pub struct ServersArgs {}
+
+/// Runs `hubbub servers`.
+pub async fn servers(globals: &Globals, _: ServersArgs) -> Result<(), Failure> {
+    globals
+        .run_command("servers", (), |list: &ServersReply, out| {
+            print_list(out, &render::servers(&list.servers, out.style), "no servers", false, &[])?;
+            let Some(store) = &list.store else { return Ok(()) };
+            out.bytes(&hubbub_console::output::format_notice(&store.about))
+        })
+        .await
+}
+
+/// List channels
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub channels
+  hubbub channels 'ops.>'")]
+pub struct ChannelsArgs {
+    /// List only channels that match this pattern
+    pattern: Option<String>,
+}
+
+/// Runs `hubbub channels`.
+pub async fn channels(globals: &Globals, args: ChannelsArgs) -> Result<(), Failure> {
+    let params = args.pattern.map_or(json!({}), |p| json!({ "match": p }));
+    globals
+        .run_command("channels", params, |list: &ChannelsReply, out| {
+            let mut table = Table::new(&[
+                ("NAME", Align::Left),
+                ("SUBSCRIBERS", Align::Right),
+                ("MESSAGES", Align::Right),
+                ("RETENTION", Align::Left),
+                ("CREATED", Align::Left),
+                ("TOPIC", Align::Left),
+            ]);
+            for c in &list.channels {
+                table.add_row([
+                    c.name.clone(),
+                    c.subscribers.to_string(),
+                    c.messages.to_string(),
+                    format!("{}{}", c.retention, if c.durable { ", durable" } else { "" }),
+                    c.created_at.clone(),
+                    c.topic.clone(),
+                ]);
+            }
+            print_list(out, &table.render(out.style), "no channels", list.truncated, &list.missing)
+        })
+        .await
+}
+
+/// List the subscribers of a channel
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub who ops")]
+pub struct WhoArgs {
+    /// Channel name
+    channel: String,
+}
+
+/// Runs `hubbub who`.
+pub async fn who(globals: &Globals, args: WhoArgs) -> Result<(), Failure> {
+    globals
+        .run_command("who", json!({ "channel": args.channel }), |list: &ClientsReply, out| {
+            print_list(out, &render::clients(&list.clients, out.style), "no subscribers", list.truncated, &list.missing)
+        })
+        .await
+}
+
+/// List services
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub services")]
+pub struct ServicesArgs {}
+
+/// Runs `hubbub services`.
+pub async fn services(globals: &Globals, _: ServicesArgs) -> Result<(), Failure> {
+    globals
+        .run_command("services", (), |list: &ServicesReply, out| {
+            let mut table = Table::new(&[
+                ("NAME", Align::Left),
+                ("PROVIDERS", Align::Right),
+                ("REQUESTS", Align::Right),
+                ("ERRORS", Align::Right),
+                ("P50 µs", Align::Right),
+                ("P99 µs", Align::Right),
+                ("ABOUT", Align::Left),
+            ]);
+            for s in &list.services {
+                table.add_row([
+                    s.name.clone(),
+                    s.providers.to_string(),
+                    s.requests.to_string(),
+                    s.errors.to_string(),
+                    s.p50_us.to_string(),
+                    s.p99_us.to_string(),
+                    s.about.clone(),
+                ]);
+            }
+            print_list(out, &table.render(out.style), "no services", false, &list.missing)
+        })
+        .await
+}
+
+/// List and manage consumer groups
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub groups
+  hubbub groups --json | jq '.groups[] | select(.waiting > 100)'
+  hubbub groups --retry workers jobs
+  hubbub groups --delete workers 'images.*'")]
+pub struct GroupsArgs {
+    /// Delete a group and its pending messages
+    #[arg(long, num_args = 2, value_names = ["GROUP", "CHANNEL"], conflicts_with = "retry")]
+    delete: Option<Vec<String>>,
+    /// Redeliver the dead letters of a group
+    #[arg(long, num_args = 2, value_names = ["GROUP", "CHANNEL"])]
+    retry: Option<Vec<String>>,
+}
+
+/// Runs `hubbub groups`.
+pub async fn groups(globals: &Globals, args: GroupsArgs) -> Result<(), Failure> {
+    let change = match (args.delete.as_deref(), args.retry.as_deref()) {
+        (Some([group, channel]), _) => Some(("delete", group, channel)),
+        (_, Some([group, channel])) => Some(("retry", group, channel)),
+        _ => None,
+    };
+    if let Some((action, group, channel)) = change {
+        // The group's owner does not need to be the operator, so ignore a failure.
+        let client = globals.connect(OnDisconnect::Exit).await?;
+        let _ = globals.login_as_operator(&client).await;
+        let command = json!({ "action": action, "group": group, "channel": channel });
+        let group = format!("group {} on {}", escape_text(group), escape_text(channel));
+        let confirmation = |reply: &serde_json::Value| match reply["retried"].as_u64() {
+            Some(1) => format!("retried 1 dead letter of {group}\n"),
+            Some(count) => format!("retried {count} dead letters of {group}\n"),
+            None => format!("deleted {group}\n"),
+        };
+        return globals
+            .run_command_on(client, "group", command, |reply: &serde_json::Value, out| out.text(&confirmation(reply)))
+            .await;
+    }
+
+    globals
+        .run_command("groups", (), |list: &GroupsReply, out| {
+            let mut table = Table::new(&[
+                ("GROUP", Align::Left),
+                ("CHANNEL", Align::Left),
+                ("MEMBERS", Align::Right),
+                ("WAITING", Align::Right),
+                ("IN FLIGHT", Align::Right),
+            ]);
+            for g in &list.groups {
+                let [members, waiting, in_flight] =
+                    [g.members, g.waiting, g.in_flight].map(|count| count.to_string());
+                table.add_row([g.group.clone(), g.channel.clone(), members, waiting, in_flight]);
+            }
+            print_list(out, &table.render(out.style), "no groups", false, &list.missing)
+        })
+        .await
+}
+
+/// Print the recent messages of a channel
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub history ops
+  hubbub history ops 5 --raw
+  hubbub history ops --since 10m
+  hubbub history ops --export > ops.jsonl
+  hubbub history ops --json | jq -c '.messages[].data'")]
+pub struct HistoryArgs {
+    /// Channel name
+    channel: String,
+    /// Print only the last N messages
+    #[arg(value_name = "N")]
+    limit: Option<u64>,
+    /// Print only messages after a sequence number, a time such as 2026-05-01T09:30:00Z, or an age
+    /// such as 10m
+    #[arg(long, value_name = "SEQ|TIME|AGE")]
+    since: Option<String>,
+    /// Print only the payloads, unescaped
+    #[arg(long, conflicts_with = "json")]
+    raw: bool,
+    /// Print all retained messages as JSON Lines, for hubbub import
+    #[arg(long, conflicts_with_all = ["limit", "raw"])]
+    export: bool,
+}
+
+/// Runs `hubbub history`.
+pub async fn history(globals: &Globals, args: HistoryArgs) -> Result<(), Failure> {
+    if args.export {
+        return transfer::export(globals, &args.channel, args.since).await;
+    }
+    let mut params = serde_json::Map::new();
+    params.insert("channel".into(), json!(args.channel));
+    if let Some(limit) = args.limit {
+        params.insert("limit".into(), json!(limit));
+    }
+    if let Some(since) = args.since {
+        params.insert("since".into(), json!(since));
+    }
+
+    let format = globals.output_format(args.raw);
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    globals
+        .run_command_on(client, "history", params, |list: &HistoryReply, out| {
+            let mut lines = Vec::new();
+            for message in &list.messages {
+                push_history_line(message, format, out, &mut lines);
+            }
+            let empty = lines.is_empty();
+            out.bytes(&lines)?;
+            warn_missing(&list.missing);
+            if list.truncated {
+                print_notice("older messages omitted; use --export to get all of them");
+            }
+            report_empty(empty, "no messages")
+        })
+        .await
+}
+
+fn push_history_line(message: &Message, format: OutputFormat, out: &Output, lines: &mut Vec<u8>) {
+    if format == OutputFormat::Human {
+        lines.extend_from_slice(format!("{} ", out.style.dim(&escape_text(&message.at))).as_bytes());
+    }
+    render::push_message(message, format, out.style, lines);
+}
+
+/// Prints a rendered table, with notices on standard error if it is incomplete or empty.
+pub fn print_list(
+    out: &mut Output,
+    table: &str,
+    empty_notice: &str,
+    truncated: bool,
+    missing: &[String],
+) -> Result<(), Failure> {
+    out.text(table)?;
+    warn_missing(missing);
+    if truncated {
+        print_notice("list truncated; use a pattern to narrow it");
+    }
+    report_empty(table.is_empty(), empty_notice)
+}
+
+/// Warns about servers that did not respond. A partial list does not fail the command.
+fn warn_missing(servers: &[String]) {
+    if let Some(warning) = render::missing_servers_warning(servers) {
+        print_error(&warning);
+    }
+}
+
+/// Reports an empty list on a terminal. Scripts just get no output.
+fn report_empty(empty: bool, empty_notice: &str) -> Result<(), Failure> {
+    if empty && std::io::stdout().is_terminal() {
+        print_notice(empty_notice);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_filters_are_parsed() {
+        let parse = |w: &[&str]| {
+            let words: Vec<String> = w.iter().map(|w| (*w).to_owned()).collect();
+            parse_filters(&words).map(|(s, p)| (s.is_some(), p.map(str::to_owned))).ok()
+        };
+        assert_eq!(parse(&[]), Some((false, None)));
+        assert_eq!(parse(&["closed"]), Some((true, None)));
+        assert_eq!(parse(&["bob*"]), Some((false, Some("bob*".into()))));
+        assert_eq!(parse(&["ALL", "bob*"]), Some((true, Some("bob*".into()))));
+        assert_eq!(parse(&["bob*", "all"]), None);
+    }
+}

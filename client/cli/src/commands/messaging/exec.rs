@@ -1,0 +1,230 @@
+//! Runs a shell command for a message or request.
+//!
+//! The payload is passed on standard input and the metadata in the environment. Each command gets
+//! its own process group, so that a timeout or cancellation kills the whole pipeline rather than
+//! only the shell.
+
+use hubbub_console::exit::Failure;
+use async_io::Timer;
+use async_process::{Child, Command, Stdio};
+use futures::future::{select, Either};
+use futures::{try_join, AsyncRead, AsyncReadExt, AsyncWriteExt};
+use hubbub_shared::encoding::lossy;
+use rustix::process::{kill_process_group, Pid, Signal};
+use std::io::Write;
+use std::os::unix::process::CommandExt;
+use std::process::ExitStatus;
+use std::time::Duration;
+
+/// The maximum length of an environment value; Linux rejects 128 KiB. Larger payloads are available
+/// only on standard input.
+const MAX_ENV_VALUE_BYTES: usize = 64 << 10;
+/// The number of trailing bytes of standard error retained to find its last line.
+const STDERR_TAIL_BYTES: usize = 8 << 10;
+
+/// A shell command with its input and limits.
+pub struct ShellCommand<'a> {
+    /// The script passed to `sh -c`.
+    pub command: &'a str,
+    /// Environment variables. Values that are too long or contain NUL are omitted.
+    pub env: Vec<(&'static str, String)>,
+    /// The data written to standard input.
+    pub input: Vec<u8>,
+    /// The time after which the command is killed.
+    pub timeout: Option<Duration>,
+    /// The maximum number of bytes of standard output to capture. With `None`, the command inherits
+    /// standard output and standard error.
+    pub capture_limit: Option<usize>,
+}
+
+/// The result of a command that ran to completion.
+pub struct ExecOutput {
+    pub status: ExitStatus,
+    /// The captured standard output.
+    pub stdout: Vec<u8>,
+    /// The last non-blank line of standard error, if output was captured.
+    pub last_error_line: Option<String>,
+}
+
+/// The reason that a command did not run to completion.
+pub enum ExecError {
+    /// Spawning, reading from or waiting for the command failed.
+    Io(std::io::Error),
+    /// The command was killed after this timeout.
+    Timeout(Duration),
+    /// The command was killed for writing more than this many bytes.
+    OutputTooLarge(usize),
+}
+
+impl std::fmt::Display for ExecError {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            ExecError::Io(e) => write!(f, "cannot run the command: {e}"),
+            ExecError::Timeout(timeout) => {
+                write!(f, "the command timed out after {} and was killed", humantime::format_duration(*timeout))
+            }
+            ExecError::OutputTooLarge(bytes) => write!(f, "the command wrote more than {bytes} bytes and was killed"),
+        }
+    }
+}
+
+/// Runs a command to completion. Dropping the future kills its process group.
+pub async fn run(run: ShellCommand<'_>) -> Result<ExecOutput, ExecError> {
+    let mut command = std::process::Command::new("/bin/sh");
+    command.arg("-c").arg(run.command).process_group(0);
+    for (key, value) in run.env {
+        if value.len() <= MAX_ENV_VALUE_BYTES && !value.contains('\0') {
+            command.env(key, value);
+        }
+    }
+
+    let mut command = Command::from(command);
+    command.stdin(Stdio::piped());
+    let output = || if run.capture_limit.is_some() { Stdio::piped() } else { Stdio::inherit() };
+    command.stdout(output()).stderr(output());
+    let mut child = command.spawn().map_err(ExecError::Io)?;
+
+    let guard = KillGuard::new(&child);
+    let work = Box::pin(communicate(&mut child, &run.input, run.capture_limit));
+    let result = match run.timeout {
+        None => work.await,
+        Some(timeout) => match select(work, Timer::after(timeout)).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => Err(ExecError::Timeout(timeout)),
+        },
+    };
+    if result.is_ok() {
+        guard.disarm();
+    }
+    result
+}
+
+/// Writes the child's input, collects its output and waits for it to exit.
+async fn communicate(child: &mut Child, input: &[u8], capture_limit: Option<usize>) -> Result<ExecOutput, ExecError> {
+    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    let write_input = async {
+        if let Some(mut stdin) = stdin {
+            // The command is not required to read its input.
+            let _ = stdin.write_all(input).await;
+            let _ = stdin.close().await;
+        }
+        Ok(())
+    };
+    let last_error_line = async { Ok(forward_stderr(stderr).await) };
+    let status = async { child.status().await.map_err(ExecError::Io) };
+    let ((), stdout, last_error_line, status) =
+        try_join!(write_input, read_up_to(stdout, capture_limit.unwrap_or(0)), last_error_line, status)?;
+    Ok(ExecOutput { status, stdout, last_error_line })
+}
+
+async fn read_up_to(reader: Option<impl AsyncRead + Unpin>, limit: usize) -> Result<Vec<u8>, ExecError> {
+    let mut bytes = Vec::new();
+    if let Some(reader) = reader {
+        reader.take(limit as u64 + 1).read_to_end(&mut bytes).await.map_err(ExecError::Io)?;
+    }
+    if bytes.len() > limit {
+        return Err(ExecError::OutputTooLarge(limit));
+    }
+    Ok(bytes)
+}
+
+/// Forwards the child's standard error and returns its last non-blank line.
+async fn forward_stderr(reader: Option<impl AsyncRead + Unpin>) -> Option<String> {
+    let mut reader = reader?;
+    let mut tail = Vec::new();
+    let mut buffer = [0; 4096];
+    while let Ok(n @ 1..) = reader.read(&mut buffer).await {
+        let _ = std::io::stderr().write_all(&buffer[..n]);
+        tail.extend_from_slice(&buffer[..n]);
+        let surplus = tail.len().saturating_sub(STDERR_TAIL_BYTES);
+        tail.drain(..surplus);
+    }
+    last_line(&tail)
+}
+
+fn last_line(bytes: &[u8]) -> Option<String> {
+    let text = lossy::decode(bytes);
+    text.lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned)
+}
+
+/// Formats an exit status as `exit code 3` or `signal 9`.
+pub fn describe_status(status: ExitStatus) -> String {
+    use std::os::unix::process::ExitStatusExt;
+    match (status.code(), status.signal()) {
+        (Some(code), _) => format!("exit code {code}"),
+        (None, Some(signal)) => format!("signal {signal}"),
+        (None, None) => status.to_string(),
+    }
+}
+
+/// Kills a process group on drop, unless disarmed.
+struct KillGuard(Option<Pid>);
+
+impl KillGuard {
+    fn new(child: &Child) -> Self {
+        KillGuard(i32::try_from(child.id()).ok().and_then(Pid::from_raw))
+    }
+
+    fn disarm(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for KillGuard {
+    fn drop(&mut self) {
+        if let Some(pid) = self.0 {
+            let _ = kill_process_group(pid, Signal::KILL);
+        }
+    }
+}
+
+impl From<ExecError> for Failure {
+    fn from(error: ExecError) -> Self {
+        Failure::usage(error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Instant;
+
+    fn sh(command: &str, input: &str, timeout: Option<Duration>) -> Result<ExecOutput, ExecError> {
+        let env = vec![("HUBBUB_FROM", "bob".to_owned()), ("HUBBUB_DATA", "x\0y".to_owned())];
+        let input = input.as_bytes().to_vec();
+        async_io::block_on(run(ShellCommand { command, env, input, timeout, capture_limit: Some(100) }))
+    }
+
+    #[test]
+    fn input_environment_output_and_status_pass_through() {
+        let output = sh("read x; echo $x $HUBBUB_FROM ${HUBBUB_DATA-none}; exit 3", "hi\n", None);
+        let output = output.unwrap_or_else(|b| panic!("{b}"));
+        assert_eq!(output.stdout, b"hi bob none\n");
+        assert_eq!(describe_status(output.status), "exit code 3");
+    }
+
+    #[test]
+    fn unread_input_is_not_an_error() {
+        let big = "x".repeat(1 << 20);
+        assert!(sh("exec true", &big, None).is_ok_and(|output| output.status.success()));
+    }
+
+    #[test]
+    fn timeout_kills_whole_pipeline() {
+        let start = Instant::now();
+        let output = sh("sleep 60 | cat", "", Some(Duration::from_millis(50)));
+        assert!(matches!(output, Err(ExecError::Timeout(_))));
+        assert!(start.elapsed() < Duration::from_secs(30));
+    }
+
+    #[test]
+    fn unbounded_output_is_rejected() {
+        assert!(matches!(sh("yes", "", Some(Duration::from_secs(30))), Err(ExecError::OutputTooLarge(100))));
+    }
+
+    #[test]
+    fn last_line_skips_blank_lines() {
+        assert_eq!(last_line(b"one\ntwo \n\n").as_deref(), Some("two"));
+        assert_eq!(last_line(b"\n"), None);
+    }
+}

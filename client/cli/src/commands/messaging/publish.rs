@@ -1,0 +1,571 @@
+//! `hubbub pub`: publishes a message once or repeatedly, or each line of standard input.
+//!
+//! Multiple messages are pipelined, and a final flush confirms that all were accepted. After a
+//! reconnect, the client library resends unacknowledged messages.
+
+use crate::progress::Progress;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::input;
+use crate::commands::messaging::connection::RetryingConnection;
+use hubbub_console::output::{OutputFormat, Output};
+use crate::commands::messaging::schedules::{self, ScheduleRequest, ScheduleTime};
+use hubbub_console::render;
+use crate::commands::messaging::template::{self, TemplateContext};
+use hubbub_console::units::{parse_delay, parse_duration, parse_positive};
+use crate::text_args::free_text;
+use async_io::Timer;
+use chrono::Utc;
+use clap::builder::TypedValueParser;
+use clap::Args;
+use futures::FutureExt;
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::protocol::limits::MAX_ATTACHMENT_BYTES;
+use hubbub_shared::message::notification::{self, Attachment, PRIORITIES};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use std::fs::File;
+use std::io::{IsTerminal, Read};
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The number of messages between checks for errors from the hub. An error stops publishing within
+/// a fraction of a second.
+const MESSAGES_PER_CHECK: u64 = 256;
+/// The maximum number of messages between flushes, so that an error can report how many were
+/// accepted.
+const MESSAGES_PER_FLUSH: u64 = 20_000;
+
+const EXAMPLES: &str = "\
+Examples:
+  hubbub pub ops 'Build 512 failed'
+  hubbub pub ops 'Disk is full' --title db1 --priority high --tag disk
+  hubbub pub ops --header build=512 --json '{\"state\":\"failed\"}'
+  hubbub pub door 'Motion detected' --file door.jpg
+  hubbub pub ops standup --at 9:30
+  hubbub pub ops 'no backup' --in 25h --schedule-key backup     (reschedules)
+  hubbub pub ops 'beat {{Count}}' --template --count 10 --interval 1s
+  tail -f app.log | hubbub -t 1d pub logs.app -     (waits a day for a hub)
+  git log -1 | hubbub pub commits     (all of standard input as one message)";
+
+/// Publish a message, or each line of standard input
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES, after_long_help = format!("{EXAMPLES}\n\n{}", template::HELP))]
+pub struct PubArgs {
+    /// Channel name
+    channel: String,
+    /// Message text, or `-` to publish each line of standard input [default: all of standard input
+    /// as one message]
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
+    text: Vec<String>,
+    /// Add a header (repeatable)
+    #[arg(long = "header", short = 'H', value_name = "K=V", value_parser = free_text().try_map(|text| parse_header(&text)))]
+    headers: Vec<(String, String)>,
+    /// Attach a file, or `-` for standard input. TEXT defaults to the file name
+    #[arg(long, value_name = "PATH")]
+    file: Option<PathBuf>,
+    /// Name of the attachment [default: the file name in PATH, or stdin]
+    #[arg(long, value_name = "NAME", requires = "file")]
+    filename: Option<String>,
+    /// Channel to which replies should be sent
+    #[arg(long, value_name = "CHANNEL")]
+    reply: Option<String>,
+    /// Publish TEXT this many times
+    #[arg(long, short = 'c', value_name = "N", value_parser = parse_positive::<NonZeroU64>)]
+    count: Option<NonZeroU64>,
+    /// Delay between messages
+    #[arg(long, short = 'i', value_name = "DURATION", value_parser = parse_duration)]
+    interval: Option<Duration>,
+    /// Schedule the message for a local time, such as 9:30, 'tomorrow 9:30' or '2026-12-24 18:00'
+    #[arg(long, value_name = "TIME", value_parser = schedules::parse_at, conflicts_with_all = ["count", "interval"])]
+    #[arg(group = "later")]
+    at: Option<ScheduleTime>,
+    /// Schedule the message after a delay, such as 20m or 'two hours'
+    #[arg(long = "in", value_name = "DURATION", value_parser = parse_delay)]
+    #[arg(conflicts_with_all = ["count", "interval", "at"], group = "later")]
+    after: Option<Duration>,
+    /// With --at or --in, replace your scheduled message with this key in the channel
+    #[arg(long, value_name = "KEY", requires = "later")]
+    schedule_key: Option<String>,
+    /// Expand {{…}} placeholders in TEXT and header values
+    #[arg(long)]
+    template: bool,
+    /// Disable templates; accepted for backward compatibility
+    #[arg(long, hide = true)]
+    no_templates: bool,
+    /// Print nothing on success
+    #[arg(long, short = 'q')]
+    quiet: bool,
+    // Must come last: its help heading applies to all later fields.
+    #[command(flatten)]
+    notification: NotificationArgs,
+}
+
+/// Options that control how a message is displayed. Each sets a header.
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Notification options")]
+struct NotificationArgs {
+    /// Notification title
+    #[arg(long, value_name = "TEXT", value_parser = free_text())]
+    title: Option<String>,
+    /// Priority: min, low, default, high or max; high and max trigger an alert
+    #[arg(long, value_name = "PRIORITY", value_parser = parse_priority)]
+    priority: Option<String>,
+    /// Add a tag (repeatable)
+    #[arg(long = "tag", value_name = "WORD", value_delimiter = ',', value_parser = free_text())]
+    tags: Vec<String>,
+    /// URL to open when the notification is clicked
+    #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| parse_url(&text)))]
+    click: Option<String>,
+    /// URL of the notification icon
+    #[arg(long, value_name = "URL", value_parser = free_text().try_map(|text| parse_url(&text)))]
+    icon: Option<String>,
+    /// Render TEXT as Markdown
+    #[arg(long)]
+    markdown: bool,
+}
+
+impl NotificationArgs {
+    fn headers(&self) -> impl Iterator<Item = (String, String)> {
+        let all = [
+            ("title", self.title.clone()),
+            ("priority", self.priority.clone()),
+            ("tags", Some(self.tags.join(",")).filter(|tags| !tags.is_empty())),
+            ("click", self.click.clone()),
+            ("icon", self.icon.clone()),
+            ("content-type", self.markdown.then(|| "text/markdown".to_owned())),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)))
+    }
+}
+
+fn parse_priority(text: &str) -> Result<String, String> {
+    let level = notification::parse_priority(text);
+    let word = level.and_then(|level| PRIORITIES.get(usize::from(level) - 1));
+    word.map(|word| (*word).to_owned()).ok_or_else(|| format!("must be one of {}", PRIORITIES.join(", ")))
+}
+
+fn parse_url(text: &str) -> Result<String, String> {
+    if notification::is_url(text) {
+        Ok(text.to_owned())
+    } else {
+        Err("must be a URL, such as https://example.com".into())
+    }
+}
+
+fn parse_header(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err("must be in the form KEY=VALUE".into()),
+    }
+}
+
+/// Runs `hubbub pub`.
+pub async fn run(globals: &Globals, mut args: PubArgs) -> Result<(), Failure> {
+    args.headers.extend(args.notification.headers());
+    let expand = args.template && !args.no_templates;
+    if expand && (args.text.is_empty() || args.text == ["-"]) {
+        return Err(Failure::usage("--template requires TEXT and cannot be used with standard input"));
+    }
+
+    if args.text == ["-"] {
+        if args.file.is_some() {
+            return Err(Failure::usage("--file cannot be used when publishing lines from standard input"));
+        }
+        if args.count.is_some() {
+            return Err(Failure::usage("--count cannot be used when publishing lines from standard input"));
+        }
+        if args.at.is_some() || args.after.is_some() {
+            return Err(Failure::usage(
+                "--at and --in cannot be used when publishing lines from standard input",
+            ));
+        }
+        return publish_lines(globals, &args).await;
+    }
+
+    let text = match (args.text.as_slice(), &args.file) {
+        ([], None) => read_stdin_message()?,
+        ([], Some(path)) if globals.json => serde_json::json!(file_name(&args, path)).to_string(),
+        ([], Some(path)) => file_name(&args, path),
+        (words, _) => words.join(" "),
+    };
+    publish_text(globals, args, &text, expand).await
+}
+
+fn file_name(args: &PubArgs, path: &Path) -> String {
+    match &args.filename {
+        Some(name) => name.clone(),
+        None if path == Path::new("-") => "stdin".to_owned(),
+        None => path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+    }
+}
+
+/// Uploads an attachment to the hub.
+async fn upload(globals: &Globals, args: &PubArgs, path: &Path) -> Result<Attachment, Failure> {
+    let limit = MAX_ATTACHMENT_BYTES as u64 + 1;
+    let mut content = Vec::new();
+    let read = if path == Path::new("-") {
+        std::io::stdin().take(limit).read_to_end(&mut content)
+    } else {
+        File::open(path).and_then(|file| file.take(limit).read_to_end(&mut content))
+    };
+    read.map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
+    if content.len() > MAX_ATTACHMENT_BYTES {
+        return Err(Failure::usage(format!(
+            "{} is too large: attachments are limited to {} MiB",
+            path.display(),
+            MAX_ATTACHMENT_BYTES >> 20
+        )));
+    }
+
+    let client = RetryingConnection::open(globals).await?.client;
+    let attachment = client.upload(&args.channel, &file_name(args, path), &content).await?;
+    let _ = client.close().await;
+    Ok(attachment)
+}
+
+/// Reads all of standard input as one message, stripping the final line terminator.
+fn read_stdin_message() -> Result<String, Failure> {
+    if std::io::stdin().is_terminal() {
+        return Err(Failure::usage("nothing to publish: pass TEXT, or - to read lines from standard input"));
+    }
+    let text = input::read_stdin()?;
+    let text = text.strip_suffix('\n').unwrap_or(&text);
+    match text.strip_suffix('\r').unwrap_or(text) {
+        "" => Err(Failure::usage("nothing to publish: standard input is empty")),
+        text => Ok(text.to_owned()),
+    }
+}
+
+async fn publish_text(globals: &Globals, mut args: PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
+    // Validate the payload before connecting.
+    let first_text = if expand { template::expand(text, &template_context(1)) } else { text.to_owned() };
+    let data = parse_payload(&first_text, globals.json).map_err(|e| invalid_json("the message", &e))?;
+    let Some(path) = &args.file else { return send(globals, &args, text, data, expand).await };
+
+    let file = upload(globals, &args, path).await?;
+    args.headers.push(("attachment".to_owned(), serde_json::json!(file).to_string()));
+    send(globals, &args, text, data, expand).await?;
+    if !args.quiet && !globals.json {
+        let mut out = Output::new();
+        out.text(&format!("attached {}: {}\n", escape_text(&file.name), escape_text(&file.url)))?;
+        out.flush()?;
+    }
+    Ok(())
+}
+
+/// Publishes or schedules `text`. `data` is the payload of its first message.
+async fn send(
+    globals: &Globals,
+    args: &PubArgs,
+    text: &str,
+    data: OutgoingPayload<'_>,
+    expand: bool,
+) -> Result<(), Failure> {
+    let count = args.count.map_or(1, NonZeroU64::get);
+    if let Some(when) = args.at.clone().or(args.after.map(ScheduleTime::In)) {
+        let headers = if expand { expand_headers(&args.headers, &template_context(1)) } else { args.headers.clone() };
+        let request = ScheduleRequest::new(
+            &when,
+            &args.channel,
+            args.schedule_key.as_deref(),
+            data,
+            &headers,
+            args.reply.as_deref(),
+        );
+        return schedules::schedule(globals, request, args.quiet).await;
+    }
+
+    let mut publisher = Publisher::new(globals, args, RetryingConnection::open(globals).await?);
+    let headers_vary = args.headers.iter().any(|(_, value)| template::is_template(value));
+    let is_constant = !(expand && (template::is_template(text) || headers_vary));
+    if count == 1 {
+        return publisher.publish_one(args, text, expand).await;
+    }
+
+    for n in 1..=count {
+        if is_constant {
+            publisher.push(text, &args.headers).await?;
+        } else {
+            let context = template_context(n);
+            publisher.push(&template::expand(text, &context), &expand_headers(&args.headers, &context)).await?;
+        }
+        if let Some(interval) = args.interval.filter(|_| n < count) {
+            // Flush before sleeping, so that an error is reported immediately.
+            publisher.flush().await?;
+            Timer::after(interval).await;
+        }
+    }
+    publisher.finish().await
+}
+
+async fn publish_lines(globals: &Globals, args: &PubArgs) -> Result<(), Failure> {
+    let mut publisher = Publisher::new(globals, args, RetryingConnection::open(globals).await?);
+    let input = input::stdin_lines();
+    let mut line_number = 0u64;
+    loop {
+        let batch = match input.try_recv() {
+            Ok(batch) => batch,
+            Err(_) => {
+                // No input is ready, so use the pause to confirm the messages sent so far.
+                publisher.flush().await?;
+                let batch = futures::select_biased! {
+                    batch = input.recv().fuse() => batch,
+                    failure = publisher.wait_for_failure().fuse() => return Err(failure),
+                };
+                let Ok(batch) = batch else { break };
+                batch
+            }
+        };
+        for line in publisher.flush_on_error(batch).await? {
+            line_number += 1;
+            if globals.json && line.trim().is_empty() {
+                continue;
+            }
+            if let Err(e) = parse_payload(&line, globals.json) {
+                let failure = invalid_json(&format!("line {line_number} of standard input"), &e);
+                return publisher.flush_on_error(Err(failure)).await;
+            }
+            publisher.push(&line, &args.headers).await?;
+            if let Some(interval) = args.interval {
+                publisher.flush().await?;
+                Timer::after(interval).await;
+            }
+        }
+    }
+    publisher.finish().await
+}
+
+fn template_context(count: u64) -> TemplateContext {
+    TemplateContext { count, now: Utc::now() }
+}
+
+fn expand_headers(headers: &[(String, String)], context: &TemplateContext) -> Vec<(String, String)> {
+    headers.iter().map(|(key, value)| (key.clone(), template::expand(value, context))).collect()
+}
+
+/// A payload to be sent.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub enum OutgoingPayload<'a> {
+    /// Text, serialized as a JSON string.
+    Text(&'a str),
+    /// JSON, serialized verbatim.
+    Json(&'a RawValue),
+}
+
+/// Converts `text` to a payload, validating it as JSON if `json` is set.
+pub fn parse_payload(text: &str, json: bool) -> Result<OutgoingPayload<'_>, serde_json::Error> {
+    if json {
+        serde_json::from_str(text).map(OutgoingPayload::Json)
+    } else {
+        Ok(OutgoingPayload::Text(text))
+    }
+}
+
+/// Creates the failure for invalid JSON. `source` names the input, such as `the message`.
+pub fn invalid_json(source: &str, error: &serde_json::Error) -> Failure {
+    let reason = error.to_string();
+    // Omit serde's "line 1", which is misleading when the text is itself one line of the input.
+    let reason = reason.split(" at line ").next().unwrap_or_default();
+    let location = match error.line() {
+        0 | 1 => format!("column {}", error.column()),
+        line => format!("line {line}, column {}", error.column()),
+    };
+    Failure::usage(format!("{source} is not valid JSON: {reason} at {location}"))
+}
+
+/// Publishes messages in a pipeline and tracks how many were accepted.
+struct Publisher<'a> {
+    connection: RetryingConnection,
+    channel: &'a str,
+    reply: Option<&'a str>,
+    format: OutputFormat,
+    quiet: bool,
+    sent: u64,
+    /// The number of sent messages that the hub has acknowledged.
+    confirmed: u64,
+    progress: Progress,
+}
+
+impl<'a> Publisher<'a> {
+    fn new(globals: &Globals, args: &'a PubArgs, connection: RetryingConnection) -> Self {
+        Publisher {
+            connection,
+            channel: &args.channel,
+            reply: args.reply.as_deref(),
+            format: globals.output_format(false),
+            quiet: args.quiet,
+            sent: 0,
+            confirmed: 0,
+            progress: Progress::new(true),
+        }
+    }
+
+    /// Publishes a single message and prints its sequence number and subscriber count.
+    async fn publish_one(mut self, args: &PubArgs, text: &str, expand: bool) -> Result<(), Failure> {
+        let context = template_context(1);
+        let text = if expand { template::expand(text, &context) } else { text.to_owned() };
+        let headers = if expand { expand_headers(&args.headers, &context) } else { args.headers.clone() };
+        let data = parse_payload(&text, self.format == OutputFormat::Json).map_err(|e| invalid_json("the message", &e))?;
+        let client = self.connection.client.clone();
+        let mut message = client.publish_with(self.channel, data);
+        for (key, value) in &headers {
+            message = message.header(key, value);
+        }
+        if let Some(reply) = self.reply {
+            message = message.reply_to(reply);
+        }
+        let reply = self.connection.drive(message.send()).await?;
+
+        if !self.quiet {
+            let mut out = Output::new();
+            match self.format {
+                OutputFormat::Json => out.text(&format!("{}\n", serde_json::json!(reply)))?,
+                _ => out.text(&render::publish_confirmation(self.channel, &reply))?,
+            }
+            out.flush()?;
+        }
+        let _ = self.connection.client.close().await;
+        Ok(())
+    }
+
+    /// Sends a message without waiting for its reply, periodically checking for errors.
+    async fn push(&mut self, text: &str, headers: &[(String, String)]) -> Result<(), Failure> {
+        let data = parse_payload(text, self.format == OutputFormat::Json).map_err(|e| invalid_json("the message", &e))?;
+        let client = self.connection.client.clone();
+        let mut message = client.publish_with(self.channel, data);
+        for (key, value) in headers {
+            message = message.header(key, value);
+        }
+        if let Some(reply) = self.reply {
+            message = message.reply_to(reply);
+        }
+
+        let mut sending = std::pin::pin!(message.send_unacked());
+        let sent = match sending.as_mut().now_or_never() {
+            Some(sent) => sent.map_err(Failure::from),
+            None => self.connection.drive(sending).await,
+        };
+        match sent {
+            Ok(()) => self.sent += 1,
+            // This message was not sent, but earlier ones may still be in flight.
+            Err(e) if e.exit == Exit::Rejected => return self.flush_on_error(Err(e)).await,
+            Err(e) => return Err(self.with_progress(e)),
+        }
+
+        if self.sent.is_multiple_of(MESSAGES_PER_CHECK) {
+            self.check_errors()?;
+            self.progress.tick(self.sent, None);
+        }
+        if self.sent - self.confirmed >= MESSAGES_PER_FLUSH {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the hub reports an error or the client shuts down.
+    async fn wait_for_failure(&mut self) -> Failure {
+        let failure = self.connection.wait_for_failure().await;
+        self.with_progress(failure)
+    }
+
+    /// Fails if the hub has rejected a message.
+    fn check_errors(&mut self) -> Result<(), Failure> {
+        match self.connection.take_error() {
+            Some(error) => Err(self.with_progress(error.into())),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until the hub has accepted all sent messages.
+    async fn flush(&mut self) -> Result<(), Failure> {
+        let client = self.connection.client.clone();
+        let outcome = self.connection.drive(client.flush()).await;
+        // Report a rejection in preference to the disconnect that may follow it.
+        self.check_errors()?;
+        outcome.map_err(|e| self.with_progress(e))?;
+        self.confirmed = self.sent;
+        self.progress.tick(self.sent, None);
+        Ok(())
+    }
+
+    /// If `outcome` is an error, flushes the preceding messages and adds their count to it.
+    async fn flush_on_error<T>(&mut self, outcome: Result<T, Failure>) -> Result<T, Failure> {
+        match outcome {
+            Ok(value) => Ok(value),
+            Err(mut failure) => {
+                self.flush().await?;
+                self.progress.clear();
+                failure
+                    .message
+                    .push_str(&format!("; published {} before the error", render::pluralize(self.sent, "message")));
+                Err(failure)
+            }
+        }
+    }
+
+    async fn finish(mut self) -> Result<(), Failure> {
+        self.flush().await?;
+        self.progress.clear();
+        if !self.quiet {
+            let mut out = Output::new();
+            match self.format {
+                OutputFormat::Json => out.text(&format!("{}\n", serde_json::json!({ "published": self.sent })))?,
+                _ => out.text(&format!(
+                    "published {} to {}\n",
+                    render::pluralize(self.sent, "message"),
+                    escape_text(self.channel)
+                ))?,
+            }
+            out.flush()?;
+        }
+        let _ = self.connection.client.close().await;
+        Ok(())
+    }
+
+    /// Appends to `failure` how many messages are known to have been accepted.
+    fn with_progress(&mut self, mut failure: Failure) -> Failure {
+        self.progress.clear();
+        if self.sent > 0 {
+            let sent = render::pluralize(self.sent, "message");
+            let accepted = match failure.exit {
+                Exit::Rejected => match self.confirmed {
+                    0 => format!("; any of the {sent} sent so far may be missing"),
+                    confirmed => format!(
+                        "; {confirmed} were accepted, and any of the next {} may be missing",
+                        self.sent - confirmed
+                    ),
+                },
+                _ if self.confirmed == self.sent => format!("; the hub accepted {sent} before the error"),
+                _ => format!("; the hub accepted at least {} of {sent}", self.confirmed),
+            };
+            failure.message.push_str(&accepted);
+        }
+        failure
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn header_splits_at_first_equals_sign() {
+        assert_eq!(parse_header("a=b=c"), Ok(("a".into(), "b=c".into())));
+        assert_eq!(parse_header("a="), Ok(("a".into(), String::new())));
+        assert!(parse_header("=b").is_err() && parse_header("a").is_err());
+    }
+
+    #[test]
+    fn payload_is_text_or_validated_json() {
+        let serialize = |text, json| parse_payload(text, json).map(|p| serde_json::json!(p).to_string()).ok();
+        assert_eq!(serialize("a \"b\"", false).as_deref(), Some(r#""a \"b\"""#));
+        assert_eq!(serialize("{\"a\": 1}", true).as_deref(), Some(r#"{"a":1}"#));
+        assert_eq!(serialize("{", true), None);
+        assert_eq!(serialize("1 2", true), None);
+        let message = parse_payload("{\"a\" 1}", true).err().map(|e| invalid_json("line 7", &e).message);
+        assert_eq!(message.as_deref(), Some("line 7 is not valid JSON: expected `:` at column 6"));
+    }
+}

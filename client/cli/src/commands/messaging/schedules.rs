@@ -1,0 +1,168 @@
+//! Scheduled messages: `hubbub pub --at`, `hubbub pub --in` and `hubbub schedules`.
+
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use crate::commands::lists::print_list;
+use hubbub_console::output::{push_payload, OutputFormat};
+use crate::commands::messaging::publish::OutgoingPayload;
+use hubbub_console::table::{Align, Table};
+use chrono::{DateTime, Local, SecondsFormat, Utc};
+use clap::Args;
+use hubbub_client::reply::{ScheduleReply, SchedulesReply};
+use hubbub_shared::datetime;
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text::push_title;
+use serde::Serialize;
+use serde_json::{json, Value};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The time at which a scheduled message is published.
+#[derive(Debug, Clone)]
+pub enum ScheduleTime {
+    /// An absolute time.
+    At(DateTime<Local>),
+    /// A delay, measured by the hub's clock.
+    In(Duration),
+}
+
+/// Parses the value of `--at`, rejecting times in the past.
+pub fn parse_at(text: &str) -> Result<ScheduleTime, String> {
+    let now = Local::now();
+    let time = datetime::parse(text, &now)?;
+    if time < now {
+        return Err(format!("time is in the past: {}", datetime::format_relative(&time, &now)));
+    }
+    Ok(ScheduleTime::At(time))
+}
+
+/// The parameters of the `schedule` command.
+#[derive(Serialize)]
+pub struct ScheduleRequest<'a> {
+    channel: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<&'a str>,
+    at: String,
+    data: OutgoingPayload<'a>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    headers: BTreeMap<&'a str, &'a str>,
+    reply: Option<&'a str>,
+}
+
+impl<'a> ScheduleRequest<'a> {
+    /// Creates a request. With a `key`, it replaces the sender's schedule with that key in the
+    /// channel.
+    pub fn new(
+        when: &ScheduleTime,
+        channel: &'a str,
+        key: Option<&'a str>,
+        data: OutgoingPayload<'a>,
+        headers: &'a [(String, String)],
+        reply: Option<&'a str>,
+    ) -> ScheduleRequest<'a> {
+        let at = match when {
+            ScheduleTime::At(time) => time.with_timezone(&Utc).to_rfc3339_opts(SecondsFormat::Millis, true),
+            ScheduleTime::In(delay) => humantime::format_duration(*delay).to_string().replace(' ', ""),
+        };
+        let headers = headers.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
+        ScheduleRequest { channel, key, at, data, headers, reply }
+    }
+}
+
+/// Schedules a message and prints when it will be published.
+pub async fn schedule(globals: &Globals, request: ScheduleRequest<'_>, quiet: bool) -> Result<(), Failure> {
+    let channel = request.channel;
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    if quiet {
+        let _: ScheduleReply = client.command("schedule", request).await?;
+        let _ = client.close().await;
+        return Ok(());
+    }
+    globals
+        .run_command_on(client, "schedule", request, |reply: &ScheduleReply, out| {
+            let warning = if reply.in_memory { "; it will be lost if the server restarts" } else { "" };
+            let (channel, when) = (escape_text(channel), format_timestamp(&reply.at));
+            out.text(&format!("will be published to {channel} {when} (schedule {}){warning}\n", reply.id))
+        })
+        .await
+}
+
+/// Formats an RFC 3339 timestamp relative to now, in the local time zone.
+pub fn format_timestamp(at: &str) -> String {
+    match DateTime::parse_from_rfc3339(at) {
+        Ok(time) => datetime::format_relative(&time.with_timezone(&Local), &Local::now()),
+        Err(_) => escape_text(at),
+    }
+}
+
+/// List or cancel scheduled messages
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub pub ops standup --at 9:30
+  hubbub schedules
+  hubbub schedules 'ops.>'
+  hubbub schedules --cancel VPm9zqR00H39
+  hubbub schedules ops --cancel-key backup
+
+To cancel a message, use the same --name that scheduled it. Admins can cancel any message.")]
+pub struct SchedulesArgs {
+    /// List only channels that match this pattern
+    pattern: Option<String>,
+    /// Cancel the message with this ID
+    #[arg(long, value_name = "ID", conflicts_with = "pattern")]
+    cancel: Option<String>,
+    /// Cancel your message with this key in the channel PATTERN
+    #[arg(long, value_name = "KEY", requires = "pattern")]
+    cancel_key: Option<String>,
+}
+
+/// Runs `hubbub schedules`.
+pub async fn schedules(globals: &Globals, args: SchedulesArgs) -> Result<(), Failure> {
+    if let Some(id) = args.cancel {
+        return cancel(globals, &id).await;
+    }
+    if let Some(key) = args.cancel_key {
+        // Do not log in as the operator, whose keys are in a different namespace.
+        let params = json!({ "channel": args.pattern, "key": key });
+        let confirmation = format!("canceled {}\n", escape_text(&key));
+        let client = globals.connect(OnDisconnect::Exit).await?;
+        return globals.run_command_on(client, "cancel", params, |_: &Value, out| out.text(&confirmation)).await;
+    }
+
+    let params = args.pattern.map_or(json!({}), |pattern| json!({ "match": pattern }));
+    globals
+        .run_command("schedules", params, |list: &SchedulesReply, out| {
+            let mut table = Table::new(&[
+                ("ID", Align::Left),
+                ("WHEN", Align::Left),
+                ("CHANNEL", Align::Left),
+                ("KEY", Align::Left),
+                ("FROM", Align::Left),
+                ("MESSAGE", Align::Left),
+            ]);
+            for entry in &list.schedules {
+                let mut message = Vec::new();
+                push_title(entry.headers.as_json(), &mut message);
+                push_payload(&entry.data, OutputFormat::Raw, &mut message);
+                table.add_row([
+                    entry.id.to_string(),
+                    format_timestamp(&entry.at),
+                    entry.channel.clone(),
+                    entry.key.clone().unwrap_or_else(|| "-".to_owned()),
+                    entry.from.clone(),
+                    String::from_utf8_lossy(&message).into_owned(),
+                ]);
+            }
+            print_list(out, &table.render(out.style), "no scheduled messages", list.truncated, &list.missing)
+        })
+        .await
+}
+
+async fn cancel(globals: &Globals, id: &str) -> Result<(), Failure> {
+    // The schedule's owner does not need to be the operator, so ignore a failed login.
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    let _ = globals.login_as_operator(&client).await;
+    let confirmation = format!("canceled {}\n", escape_text(id));
+    globals.run_command_on(client, "cancel", json!({ "schedule_id": id }), |_: &Value, out| out.text(&confirmation)).await
+}

@@ -1,0 +1,473 @@
+//! `hubbub sub`: prints messages as they arrive, or runs a command for each.
+//!
+//! After a reconnect, missed messages are replayed. Those that are no longer available are reported
+//! as a gap.
+
+use hubbub_console::connect::{Globals, OnDisconnect};
+use crate::commands::messaging::exec::{self, describe_status, ShellCommand};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{print_notice, raw_payload, OutputFormat, Output};
+use crate::commands::messaging::checkpoint::{self, Continuity, Checkpoint};
+use hubbub_console::render;
+use hubbub_console::units::parse_positive;
+use async_io::Timer;
+use async_signal::{Signal, Signals};
+use clap::Args;
+use futures::future::{pending, Either};
+use futures::stream::{Fuse, FuturesUnordered};
+use futures::{FutureExt, StreamExt};
+use hubbub_client::{Client, Delivery, Event, Events, Gap, Message, Since, Subscription, ConsumerConfig};
+use hubbub_shared::encoding::json;
+use hubbub_shared::encoding::text::quoted_list;
+use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use std::num::{NonZeroU64, NonZeroUsize};
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+/// The maximum connect timeout, equal to the library's default.
+const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval at which a running job's lease is extended: a third of the ack timeout.
+const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// The redelivery delay after the first failure. It quadruples with each attempt, so five attempts
+/// take about 20 seconds.
+const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Print messages as they arrive, or run a command for each
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub sub ops
+  hubbub sub 'ops.>' '*.alerts'
+  hubbub sub ops --count 1 --timeout 30s --raw
+  hubbub sub --json 'builds.*' | jq -c .data
+  hubbub sub jobs --group workers --exec './work.sh'
+  hubbub sub ops --since 2h
+  hubbub sub 'alerts.>' --resume mailer --exec './mail.sh'
+
+In a pattern, * matches one token and > matches all remaining tokens. Messages go to standard output and \
+everything else to standard error. With --json, notices of possible message loss (gap, disconnected, reconnected) \
+also go to standard output; filter them out with jq 'select(.event == \"message\")'. After --timeout, the command \
+exits with 4 unless it has received --count messages.
+
+--since first replays the history from an age (10m), a time (2026-05-01T09:30:00Z) or a message ID. --resume NAME \
+saves the position of the last message that was printed or processed by --exec, and continues from there the next \
+time. The first run starts now, or at --since. If the process is killed, its last few messages may be repeated.
+
+--exec runs the command with sh and passes the payload on standard input. The environment contains HUBBUB_CHANNEL, \
+HUBBUB_FROM, HUBBUB_SEQ, HUBBUB_ORIGIN, HUBBUB_AT, HUBBUB_PRIORITY (1 to 5) and HUBBUB_DATA (if shorter than 64 KiB \
+and without NUL). If the message has them, it also contains HUBBUB_TITLE, HUBBUB_TAGS, HUBBUB_CLICK, HUBBUB_ICON, \
+HUBBUB_ATTACHMENT (a URL), HUBBUB_HEADERS (JSON), HUBBUB_REPLY and HUBBUB_VIA.
+
+With --group and --exec, delivery is at least once: if the command fails or this process dies, the message is \
+redelivered to a member of the group. HUBBUB_ATTEMPT counts attempts from 1. After five attempts, the message goes \
+to the channel $dead.GROUP. With --no-ack, messages are never redelivered.")]
+pub struct SubArgs {
+    /// Channels or patterns
+    #[arg(required = true, value_name = "CHANNEL")]
+    channels: Vec<String>,
+    /// Print only the payloads, unescaped
+    #[arg(long, conflicts_with = "json")]
+    raw: bool,
+    /// Exit after this many messages
+    #[arg(long, short = 'c', value_name = "N", value_parser = parse_positive::<NonZeroU64>)]
+    count: Option<NonZeroU64>,
+    /// Join a group, in which each message is delivered to one member
+    #[arg(long, short = 'g', value_name = "NAME")]
+    group: Option<String>,
+    /// Replay the history from an age, a time or a message ID
+    #[arg(long, value_name = "WHEN", conflicts_with = "group")]
+    since: Option<Since>,
+    /// Resume where the last run with this name stopped
+    #[arg(long, value_name = "NAME", conflicts_with = "group")]
+    resume: Option<String>,
+    /// Shell command to run for each message
+    #[arg(long, value_name = "CMD", conflicts_with = "raw")]
+    exec: Option<String>,
+    /// Do not redeliver a message if the command fails or is killed
+    #[arg(long, requires = "exec", requires = "group")]
+    no_ack: bool,
+    /// Maximum number of concurrent commands; only 1 preserves message order
+    #[arg(long, value_name = "N", default_value = "1", requires = "exec", value_parser = parse_positive::<NonZeroUsize>)]
+    parallel: NonZeroUsize,
+}
+
+/// Runs `hubbub sub`.
+pub async fn run(globals: &Globals, args: SubArgs) -> Result<(), Failure> {
+    let deadline = globals.timeout.map(|limit| Instant::now() + limit);
+    // `--timeout` bounds the whole subscription, and may be far too long for connecting.
+    let connect_timeout = globals.timeout.map(|timeout| timeout.min(MAX_CONNECT_TIMEOUT));
+    let mut checkpoint = args.resume.as_deref().map(Checkpoint::open).transpose()?;
+    let connect_globals = Globals { timeout: connect_timeout, ..globals.clone() };
+    // Accept direct messages only when printing, because `--exec` does not pass them to the
+    // command.
+    let accept_direct = args.exec.is_none();
+    let client = connect_globals.connect_with(OnDisconnect::Reconnect, |options| options.direct_messages(accept_direct)).await?;
+    let events = client.events();
+
+    let since = match &mut checkpoint {
+        Some(checkpoint) => Some(start_position(checkpoint, &client, &args).await?),
+        None => args.since,
+    };
+    let subscription = match (&args.group, since) {
+        (Some(group), _) if args.exec.is_some() && !args.no_ack => {
+            let config = ConsumerConfig { max_in_flight: args.parallel.get(), ..ConsumerConfig::default() };
+            client.subscribe_jobs(group, &args.channels, config).await?
+        }
+        (Some(group), _) => client.subscribe_group(group, &args.channels).await?,
+        (None, Some(since)) => client.subscribe_since(&args.channels, since).await?,
+        (None, None) => client.subscribe(&args.channels).await?,
+    };
+    print_notice(&format!("subscribed to {} on {}", quoted_list(&args.channels), client.server_info().server));
+
+    let subscriber = Subscriber {
+        subscription: subscription.fuse(),
+        events: events.fuse(),
+        deadline,
+        format: globals.output_format(args.raw),
+        timeout: globals.timeout.unwrap_or_default(),
+        checkpoint,
+        pending_message: None,
+    };
+    match &args.exec {
+        None => print(subscriber, args.count).await?,
+        Some(command) => execute(subscriber, &args, command, &client).await?,
+    }
+
+    // During a replay, closing would wait until the hub has sent the remaining history.
+    if since.is_none() {
+        let _ = client.close().await;
+    }
+    Ok(())
+}
+
+/// Returns the position at which to start: the checkpoint, or else `--since` or the current
+/// position.
+async fn start_position(checkpoint: &mut Checkpoint, client: &Client, args: &SubArgs) -> Result<Since, Failure> {
+    if let Some(since) = checkpoint.since() {
+        return Ok(since);
+    }
+    let since = match args.since {
+        Some(since) => since,
+        // Only the hub can provide the current position.
+        None => client.subscribe(&args.channels).await?.start_cursor().ok_or_else(checkpoint::unsupported_hub)?.into(),
+    };
+    checkpoint.start(since);
+    Ok(since)
+}
+
+/// Merges a subscription's deliveries with the events of its connection.
+struct Subscriber {
+    subscription: Fuse<Subscription>,
+    events: Fuse<Events>,
+    deadline: Option<Instant>,
+    timeout: Duration,
+    format: OutputFormat,
+    /// Present with `--resume`.
+    checkpoint: Option<Checkpoint>,
+    /// A message to return after the gap notice that precedes it.
+    pending_message: Option<Message>,
+}
+
+/// An item produced by a [`Subscriber`].
+// Nearly all items are messages, so boxing them would not help.
+#[allow(clippy::large_enum_variant)]
+enum Item {
+    Message(Message),
+    /// A status notice as text, and as JSON if it also belongs in `--json` output.
+    Notice(String, Option<Vec<u8>>),
+}
+
+impl Subscriber {
+    /// Returns the next item if one is ready.
+    fn try_next(&mut self) -> Option<Result<Item, Failure>> {
+        if self.is_expired() {
+            return Some(Err(self.timeout_failure()));
+        }
+        if let Some(message) = self.pending_message.take() {
+            return Some(Ok(Item::Message(message)));
+        }
+        while let Some(delivery) = self.subscription.next().now_or_never() {
+            match self.handle_delivery(delivery) {
+                Ok(None) => {}
+                Ok(Some(item)) => return Some(Ok(item)),
+                Err(failure) => return Some(Err(failure)),
+            }
+        }
+        None
+    }
+
+    /// Waits for the next item, failing at the deadline.
+    async fn next(&mut self) -> Result<Item, Failure> {
+        loop {
+            if self.is_expired() {
+                return Err(self.timeout_failure());
+            }
+            if let Some(message) = self.pending_message.take() {
+                return Ok(Item::Message(message));
+            }
+            let save = match self.checkpoint.as_ref().and_then(Checkpoint::next_save) {
+                Some(due) => Either::Left(Timer::at(due)),
+                None => Either::Right(pending()),
+            };
+            let deadline = match self.deadline {
+                Some(deadline) => Either::Left(Timer::at(deadline)),
+                None => Either::Right(pending()),
+            };
+            let item = futures::select_biased! {
+                delivery = self.subscription.next() => self.handle_delivery(delivery)?,
+                event = self.events.select_next_some() => event_notice(&event),
+                _ = FutureExt::fuse(save) => {
+                    self.save();
+                    None
+                }
+                _ = FutureExt::fuse(deadline) => return Err(self.timeout_failure()),
+            };
+            if let Some(item) = item {
+                return Ok(item);
+            }
+        }
+    }
+
+    /// Records in the checkpoint that the command for a message has exited.
+    fn complete(&mut self, ticket: Option<u64>) {
+        if let (Some(checkpoint), Some(ticket)) = (&mut self.checkpoint, ticket) {
+            checkpoint.complete(ticket);
+            checkpoint.save();
+        }
+    }
+
+    fn save(&mut self) {
+        if let Some(checkpoint) = &mut self.checkpoint {
+            checkpoint.save();
+        }
+    }
+
+    fn handle_delivery(&mut self, delivery: Option<Delivery>) -> Result<Option<Item>, Failure> {
+        match delivery {
+            Some(Delivery::Message(message)) => {
+                match self.checkpoint.as_mut().map_or(Continuity::InOrder, |checkpoint| checkpoint.check_continuity(&message)) {
+                    Continuity::InOrder => Ok(Some(Item::Message(message))),
+                    Continuity::Duplicate => Ok(None),
+                    Continuity::AfterGap(gap) => {
+                        self.pending_message = Some(message);
+                        Ok(Some(gap_notice(&gap)))
+                    }
+                }
+            }
+            Some(Delivery::Gap(gap)) => Ok(Some(gap_notice(&gap))),
+            // These are reported through the event stream, which includes the reason.
+            Some(Delivery::Disconnected | Delivery::Reconnected) => Ok(None),
+            None => Err(Failure::stream_ended(self.subscription.get_ref().error())),
+        }
+    }
+
+    fn is_expired(&self) -> bool {
+        self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
+
+    fn timeout_failure(&self) -> Failure {
+        Failure::timeout(format!("timed out after {}", humantime::format_duration(self.timeout)))
+    }
+}
+
+fn gap_notice(gap: &Gap) -> Item {
+    let text = render::gap(gap);
+    let mut object = Vec::new();
+    json::push_notice("gap", &text, &mut object);
+    Item::Notice(text, Some(object))
+}
+
+/// Converts an event to a notice. It has a JSON form only if the event may indicate lost messages.
+fn event_notice(event: &Event) -> Option<Item> {
+    let mut object = None;
+    if matches!(event, Event::Disconnected { .. } | Event::Reconnected { .. }) {
+        let (code, text) = render::event_as_notice(event)?;
+        json::push_notice(code, &text, object.insert(Vec::new()));
+    }
+    Some(Item::Notice(render::event_text(event)?, object))
+}
+
+async fn print(mut subscriber: Subscriber, count: Option<NonZeroU64>) -> Result<(), Failure> {
+    let mut out = Output::new();
+    let result = print_to(&mut out, &mut subscriber, count).await;
+    flush(&mut out, &mut subscriber)?;
+    result
+}
+
+/// Flushes standard output, then marks the printed messages as processed.
+fn flush(out: &mut Output, subscriber: &mut Subscriber) -> Result<(), Failure> {
+    out.flush()?;
+    if let Some(checkpoint) = &mut subscriber.checkpoint {
+        checkpoint.complete_all();
+    }
+    Ok(())
+}
+
+async fn print_to(
+    out: &mut Output,
+    subscriber: &mut Subscriber,
+    count: Option<NonZeroU64>,
+) -> Result<(), Failure> {
+    let mut remaining = count.map_or(u64::MAX, NonZeroU64::get);
+    let mut line = Vec::new();
+    let mut is_save_due = false;
+
+    while remaining > 0 {
+        // Under sustained load, the idle flush below never happens.
+        if std::mem::take(&mut is_save_due) {
+            flush(out, subscriber)?;
+            subscriber.save();
+        }
+        // Flush only when no item is ready, which batches bursts without delaying single messages.
+        let item = match subscriber.try_next() {
+            Some(item) => item?,
+            None => {
+                flush(out, subscriber)?;
+                subscriber.next().await?
+            }
+        };
+        match item {
+            Item::Message(message) => {
+                if let Some(checkpoint) = &mut subscriber.checkpoint {
+                    checkpoint.begin(&message);
+                    is_save_due = checkpoint.is_overdue();
+                }
+                line.clear();
+                render::push_message(&message, subscriber.format, out.style, &mut line);
+                out.bytes(&line)?;
+                remaining -= 1;
+            }
+            Item::Notice(_, Some(mut object)) if subscriber.format == OutputFormat::Json => {
+                object.push(b'\n');
+                out.bytes(&object)?;
+            }
+            Item::Notice(text, _) => {
+                out.flush()?;
+                print_notice(&text);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Runs the command for each message until `--count`, the deadline or a signal.
+async fn execute(
+    mut subscriber: Subscriber,
+    args: &SubArgs,
+    command: &str,
+    client: &Client,
+) -> Result<(), Failure> {
+    let mut signals = Signals::new([Signal::Int, Signal::Term])
+        .map_err(|e| Failure::usage(format!("cannot register signal handlers: {e}")))?
+        .fuse();
+    let mut running = FuturesUnordered::new();
+    let mut remaining = args.count.map_or(u64::MAX, NonZeroU64::get);
+
+    loop {
+        if remaining == 0 && running.is_empty() {
+            return Ok(());
+        }
+        let item = {
+            let next = if remaining > 0 && running.len() < args.parallel.get() {
+                Either::Left(subscriber.next().boxed_local())
+            } else {
+                Either::Right(pending())
+            };
+            futures::select_biased! {
+                // Dropping the futures kills their process groups.
+                _ = signals.next() => return Ok(()),
+                ticket = running.select_next_some() => Err(ticket),
+                item = FutureExt::fuse(next) => Ok(item),
+            }
+        };
+        let item = match item {
+            Ok(item) => item,
+            Err(ticket) => {
+                subscriber.complete(ticket);
+                continue;
+            }
+        };
+        match item {
+            Ok(Item::Message(message)) => {
+                remaining -= 1;
+                let ticket = subscriber.checkpoint.as_mut().map(|checkpoint| checkpoint.begin(&message));
+                running.push(process_message(command, message, subscriber.format, client).map(move |()| ticket));
+            }
+            Ok(Item::Notice(text, _)) => print_notice(&text),
+            Err(failure) => {
+                // Let the running commands finish before failing.
+                while let Some(ticket) = running.next().await {
+                    subscriber.complete(ticket);
+                }
+                return Err(failure);
+            }
+        }
+    }
+}
+
+/// Runs the command for a message and, for a job, sends an ack or a nack.
+async fn process_message(command: &str, message: Message, format: OutputFormat, client: &Client) {
+
+    let label = format!("{} {}", message.channel, message.seq);
+    if message.delivery.is_none() {
+        run_command(command, message, format, &label).await;
+        return;
+    }
+    let mut running = pin!(run_command(command, message.clone(), format, &label).fuse());
+    let succeeded = loop {
+        futures::select_biased! {
+            succeeded = running => break succeeded,
+            _ = FutureExt::fuse(Timer::after(LEASE_RENEWAL_INTERVAL)) => {
+                // If the lease has expired, the ack or nack below reports it.
+                let _ = client.in_progress(&message).await;
+            }
+        }
+    };
+    let result = if succeeded {
+        client.ack(&message).await
+    } else {
+        client.nack(&message, INITIAL_RETRY_DELAY * 4u32.saturating_pow(message.attempt.clamp(1, 8) - 1)).await
+    };
+    if let Err(error) = result {
+        print_notice(&format!("{label}: the message will be redelivered: {error}"));
+    }
+}
+
+/// Runs the command for a message and returns `true` if it succeeded.
+async fn run_command(command: &str, message: Message, format: OutputFormat, label: &str) -> bool {
+    let data = match format {
+        OutputFormat::Json => json::compact(message.data.get()).into_owned(),
+        _ => raw_payload(&message.data),
+    };
+    let notification = message.notification();
+    let priority = notification.priority.unwrap_or(DEFAULT_PRIORITY);
+    let optional = [
+        ("HUBBUB_TITLE", notification.title.map(String::from)),
+        ("HUBBUB_TAGS", Some(notification.tags.join(",")).filter(|tags| !tags.is_empty())),
+        ("HUBBUB_CLICK", notification.click.map(String::from)),
+        ("HUBBUB_ICON", notification.icon.map(String::from)),
+        ("HUBBUB_ATTACHMENT", notification.attachment.map(|file| file.url)),
+        ("HUBBUB_HEADERS", message.headers.as_json().map(str::to_owned)),
+        ("HUBBUB_REPLY", message.reply),
+        ("HUBBUB_VIA", message.via),
+        ("HUBBUB_ATTEMPT", (message.attempt > 0).then(|| message.attempt.to_string())),
+    ];
+
+    let mut env = vec![
+        ("HUBBUB_CHANNEL", message.channel),
+        ("HUBBUB_FROM", message.from),
+        ("HUBBUB_SEQ", message.seq.to_string()),
+        ("HUBBUB_ORIGIN", message.origin),
+        ("HUBBUB_AT", message.at),
+        ("HUBBUB_DATA", data.clone()),
+        ("HUBBUB_PRIORITY", priority.to_string()),
+    ];
+    env.extend(optional.into_iter().filter_map(|(key, value)| Some((key, value?))));
+    let shell_command = ShellCommand { command, env, input: data.into_bytes(), timeout: None, capture_limit: None };
+    match exec::run(shell_command).await {
+        Ok(output) if output.status.success() => return true,
+        Ok(output) => print_notice(&format!("{label}: the command failed with {}", describe_status(output.status))),
+        Err(error) => print_notice(&format!("{label}: {error}")),
+    }
+    false
+}

@@ -1,0 +1,198 @@
+//! `hubbub history --export` and `hubbub import`, which transfer channel history as JSON Lines.
+
+use crate::progress::Progress;
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::{push_json, Output};
+use hubbub_console::render;
+use chrono::{DateTime, Utc};
+use clap::Args;
+use hubbub_client::reply::{HistoryReply, ImportReply};
+use hubbub_client::Client;
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::message::id::MessageId;
+use serde_json::json;
+use serde_json::value::RawValue;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{stdin, BufRead, BufReader, IsTerminal};
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The default timeout for a page or batch. It exceeds the hub's ten-second database timeout.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum size of an import batch, which the hub should commit within milliseconds.
+const MAX_BATCH_BYTES: usize = 256 << 10;
+
+async fn connect(globals: &Globals) -> Result<Client, Failure> {
+    let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    globals.connect_with(OnDisconnect::Exit, |options| options.command_timeout(timeout)).await
+}
+
+/// Writes the retained messages of a channel to standard output, oldest first.
+pub async fn export(globals: &Globals, channel: &str, since: Option<String>) -> Result<(), Failure> {
+    let client = connect(globals).await?;
+    let mut out = Output::new();
+    // Progress output would interleave with the messages on a terminal.
+    let mut progress = Progress::new(!std::io::stdout().is_terminal());
+    let mut count = 0;
+    let mut first = None;
+    let mut missing = BTreeSet::new();
+    let mut after = since.unwrap_or_else(|| MessageId::default().to_string());
+    loop {
+        let page: HistoryReply =
+            client.command("history", json!({ "channel": channel, "after": after })).await?;
+        let mut lines = Vec::new();
+        for message in &page.messages {
+            // The message was parsed from JSON, so serializing it cannot fail.
+            push_json(&serde_json::to_string(message).unwrap_or_default(), &mut lines);
+            lines.push(b'\n');
+        }
+        out.bytes(&lines)?;
+        count += page.messages.len() as u64;
+        missing.extend(page.missing);
+
+        let time = |at: &str| DateTime::parse_from_rfc3339(at).ok().map(|at| at.timestamp_millis() as f64);
+        let last = page.messages.last().and_then(|message| time(&message.at));
+        first = first.or_else(|| page.messages.first().and_then(|message| time(&message.at)));
+        let fraction = first
+            .zip(last)
+            .map(|(first, last)| (last - first) / (Utc::now().timestamp_millis() as f64 - first).max(1.0));
+        progress.tick(count, fraction);
+        match page.until {
+            Some(until) => after = until.to_string(),
+            None => break,
+        }
+    }
+
+    progress.clear();
+    out.flush()?;
+    let _ = client.close().await;
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<String> = missing.iter().map(|name| escape_text(name)).collect();
+    Err(Failure::new(Exit::Rejected, format!("no response from {}; the export is incomplete", names.join(", "))))
+}
+
+/// Import messages exported with history --export
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub history ops --export > ops.jsonl
+  hubbub import ops.jsonl
+  ssh other hubbub history ops --export | hubbub import
+
+Messages keep their time, sender, headers and ID, so importing them again has no effect. Only the most recent \
+messages are retained unless the channel is durable (hubbub create ops keep=30d).
+
+Requires admin privileges.")]
+pub struct ImportArgs {
+    /// File to import, or - for standard input [default: -]
+    file: Option<PathBuf>,
+}
+
+/// Runs `hubbub import`.
+pub async fn import(globals: &Globals, args: ImportArgs) -> Result<(), Failure> {
+    let read_error = |source: &str, error: std::io::Error| Failure::usage(format!("cannot read {source}: {error}"));
+    let args = ImportArgs { file: args.file.filter(|file| file.as_os_str() != "-") };
+    let name = args.file.as_ref().map_or("standard input".to_owned(), |path| escape_text(&path.to_string_lossy()));
+    let (mut input, length): (Box<dyn BufRead>, _) = match &args.file {
+        None => (Box::new(stdin().lock()), None),
+        Some(path) => {
+            let file = File::open(path).map_err(|error| read_error(&name, error))?;
+            let length = file.metadata().ok().map(|metadata| metadata.len()).filter(|length| *length > 0);
+            (Box::new(BufReader::new(file)), length)
+        }
+    };
+
+    let client = connect(globals).await?;
+    globals.login_as_operator(&client).await?;
+    let max_batch_bytes = MAX_BATCH_BYTES.min(client.server_info().limits.max_frame / 2);
+    let mut importer = Importer { client, first_line: 1, batch: Vec::new(), added: 0 };
+    let mut progress = Progress::new(true);
+    let mut line = String::new();
+    let mut line_number = 0;
+    let mut count = 0;
+    let mut bytes_read = 0;
+    let mut batch_bytes = 0;
+
+    loop {
+        line.clear();
+        let line_length = input.read_line(&mut line).map_err(|error| read_error(&name, error))?;
+        let is_eof = line_length == 0;
+        if batch_bytes + line.len() > max_batch_bytes || is_eof {
+            importer.send(line_number).await?;
+            batch_bytes = 0;
+            progress.tick(count, length.map(|length| bytes_read as f64 / length as f64));
+        }
+        if is_eof {
+            break;
+        }
+
+        line_number += 1;
+        bytes_read += line_length;
+        if !line.trim().is_empty() {
+            let message: Box<RawValue> = serde_json::from_str(line.trim())
+                .map_err(|error| Failure::usage(format!("line {line_number} of {name} is not valid JSON: {error}")))?;
+            importer.batch.push(message);
+            count += 1;
+            batch_bytes += line.len();
+        }
+    }
+
+    progress.clear();
+    let mut out = Output::new();
+    let (added, skipped) = (importer.added, count - importer.added.min(count));
+    if globals.json {
+        out.text(&format!("{}\n", json!({ "read": count, "added": added })))?;
+    } else {
+        let skipped = match skipped {
+            0 => String::new(),
+            skipped => {
+                format!("; skipped {skipped} already present or outside the channel's retention")
+            }
+        };
+        out.text(&format!("imported {}{skipped}\n", render::pluralize(added, "message")))?;
+    }
+    out.flush()?;
+    let _ = importer.client.close().await;
+    Ok(())
+}
+
+/// Sends messages to the hub in batches.
+struct Importer {
+    client: Client,
+    /// The line number at which the current batch starts.
+    first_line: u64,
+    batch: Vec<Box<RawValue>>,
+    added: u64,
+}
+
+impl Importer {
+    /// Sends the current batch, which ends at line `last`.
+    async fn send(&mut self, last: u64) -> Result<(), Failure> {
+        let batch = std::mem::take(&mut self.batch);
+        let first = std::mem::replace(&mut self.first_line, last + 1);
+        if batch.is_empty() {
+            return Ok(());
+        }
+
+        #[derive(serde::Serialize)]
+        struct Messages {
+            messages: Vec<Box<RawValue>>,
+        }
+
+        let reply: Result<ImportReply, _> = self.client.command("import", Messages { messages: batch }).await;
+        let reply = reply.map_err(|error| {
+            let Failure { exit, mut message } = Failure::from(error);
+            if message.starts_with("too-large") {
+                message +=
+                    "; start the server with a larger --max-frame or --max-queue, and import the file again";
+            }
+            Failure::new(exit, format!("lines {first} to {last}: {message}"))
+        })?;
+        self.added += reply.added;
+        Ok(())
+    }
+}

@@ -1,0 +1,283 @@
+//! Commands that show or change a single client, channel or server: `whois`, `stats`, `create`,
+//! `delete`, `topic`, `welcome` and `get`/`set name`. Also `reverse`.
+
+use hubbub_console::connect::{Globals, OnDisconnect};
+use hubbub_console::exit::Failure;
+use hubbub_console::output::print_notice;
+use hubbub_console::table::{key_values, format_seconds};
+use crate::text_args::free_text;
+use clap::{Args, ValueEnum};
+use hubbub_client::reply::{ClientInfo, NameReply, StatsReply, TextReply, TopicReply};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text::quoted_list;
+use serde_json::{json, Value};
+
+/// Show details of a client
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub whois bob
+  hubbub whois bob@alpha --json
+  hubbub whois")]
+pub struct WhoisArgs {
+    /// Client name, or NAME@SERVER in a cluster [default: this connection]
+    #[arg(value_name = "NAME")]
+    client: Option<String>,
+}
+
+/// Runs `hubbub whois`.
+pub async fn whois(globals: &Globals, args: WhoisArgs) -> Result<(), Failure> {
+    let (op, params) = match args.client {
+        Some(name) => ("whois", json!({ "name": name })),
+        None => ("whoami", json!({})),
+    };
+    globals.run_command(op, params, |info: &ClientInfo, out| out.text(&key_values(client_details(info), out.style))).await
+}
+
+fn client_details(info: &ClientInfo) -> Vec<(&'static str, String)> {
+    let mut details = vec![
+        ("name", info.name.clone()),
+        ("server", info.server.clone()),
+        ("client_id", info.client_id.clone()),
+        ("ip", info.ip.clone()),
+        ("port", info.port.to_string()),
+        ("connected_at", info.connected_at.clone()),
+        ("duration", format_seconds(info.duration_s)),
+        ("encoding", info.encoding.clone()),
+        ("channels", quoted_list(&info.channels)),
+        ("welcome", info.welcome.clone().unwrap_or_default()),
+    ];
+    if let Some(account) = &info.account {
+        details.insert(1, ("account", account.clone()));
+    }
+    let optional = [
+        ("connections", info.connections.map(|n| format!("{n} (showing the latest)"))),
+        ("client", info.client.clone()),
+        ("closed_at", info.closed_at.clone()),
+        ("reason", info.reason.clone()),
+        ("messages_in", info.messages_in.map(|n| n.to_string())),
+        ("messages_out", info.messages_out.map(|n| n.to_string())),
+    ];
+    details.extend(optional.into_iter().filter_map(|(key, value)| Some((key, value?))));
+    details
+}
+
+/// Show server statistics
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub stats
+  hubbub stats --json | jq .messages_out")]
+pub struct StatsArgs {}
+
+/// Runs `hubbub stats`.
+pub async fn stats(globals: &Globals, _: StatsArgs) -> Result<(), Failure> {
+    globals
+        .run_command("stats", (), |stats: &StatsReply, out| {
+            let Ok(Value::Object(counters)) = serde_json::to_value(stats) else { return Ok(()) };
+            let rows = counters.iter().map(|(key, value)| {
+                let value = match (key.as_str(), value) {
+                    ("uptime_s", Value::Number(n)) => format_seconds(n.as_f64().unwrap_or_default()),
+                    (_, Value::String(text)) => text.clone(),
+                    (_, other) => other.to_string(),
+                };
+                (key.strip_suffix("_s").unwrap_or(key), value)
+            });
+            out.text(&key_values(rows, out.style))
+        })
+        .await
+}
+
+/// Create a channel that persists without subscribers
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub create ops
+  hubbub create ops 'Builds and deployments'
+  hubbub create alerts keep=30d     (durable, with 30 days of retention)")]
+pub struct CreateArgs {
+    /// Channel name
+    channel: String,
+    /// Channel topic, optionally preceded by keep=TIME to set the retention
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
+    topic: Vec<String>,
+}
+
+/// Runs `hubbub create`.
+pub async fn create(globals: &Globals, args: CreateArgs) -> Result<(), Failure> {
+    let confirmation = format!("created {}\n", escape_text(&args.channel));
+    // `keep=` follows the syntax of the text protocol's `create` command.
+    let keep = args.topic.first().and_then(|word| word.strip_prefix("keep="));
+    let mut params = with_text(json!({ "channel": args.channel }), "topic", &args.topic[keep.iter().len()..]);
+    if let Some(keep) = keep {
+        params["keep"] = json!(keep);
+    }
+    globals.run_command("create", params, |_: &Value, out| out.text(&confirmation)).await
+}
+
+/// Delete a channel with its topic and history
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  hubbub delete ops
+
+Only the channel's owner or an admin can delete it.")]
+pub struct DeleteArgs {
+    /// Channel name
+    channel: String,
+}
+
+/// Runs `hubbub delete`.
+pub async fn delete(globals: &Globals, args: DeleteArgs) -> Result<(), Failure> {
+    let client = globals.connect_as_admin().await?;
+    let confirmation = format!("deleted {}\n", escape_text(&args.channel));
+    globals
+        .run_command_on(client, "delete", json!({ "channel": args.channel }), |_: &Value, out| out.text(&confirmation))
+        .await
+}
+
+/// Show or set the topic of a channel
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub topic ops
+  hubbub topic ops 'Builds and deployments'")]
+pub struct TopicArgs {
+    /// Channel name
+    channel: String,
+    /// New topic
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
+    topic: Vec<String>,
+}
+
+/// Runs `hubbub topic`.
+pub async fn topic(globals: &Globals, args: TopicArgs) -> Result<(), Failure> {
+    let params = with_text(json!({ "channel": args.channel }), "topic", &args.topic);
+    globals
+        .run_command("topic", params, |reply: &TopicReply, out| {
+            let attribution = match (&reply.set_by, &reply.set_at) {
+                (Some(by), Some(at)) => format!("  (set by {} at {})", escape_text(by), escape_text(at)),
+                _ => String::new(),
+            };
+            match reply.topic.as_str() {
+                "" => out.text(&format!("{}\n", out.style.dim("no topic"))),
+                topic => out.text(&format!("{}{}\n", escape_text(topic), out.style.dim(&attribution))),
+            }
+        })
+        .await
+}
+
+/// Reverse text using the built-in service
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub reverse 'Grüße, Welt'")]
+pub struct ReverseArgs {
+    /// Text to reverse
+    #[arg(required = true, allow_hyphen_values = true, value_parser = free_text())]
+    text: Vec<String>,
+}
+
+/// Runs `hubbub reverse`.
+pub async fn reverse(globals: &Globals, args: ReverseArgs) -> Result<(), Failure> {
+    let params = json!({ "text": args.text.join(" ") });
+    globals
+        .run_command("reverse", params, |reply: &TextReply, out| out.text(&format!("{}\n", escape_text(&reply.text))))
+        .await
+}
+
+/// The scope of a welcome message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Scope {
+    /// The server's message, shown to all new clients
+    Server,
+    /// This connection's message
+    Me,
+}
+
+/// Show or set a welcome message
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub welcome --scope server
+  hubbub welcome --scope server 'Maintenance on Friday at 9'
+
+Only admins can set the server's welcome message. Your own lasts only as long as the connection; to keep one, run \
+hubbub --name bob and type /set welcome TEXT.")]
+pub struct WelcomeArgs {
+    /// New welcome message
+    #[arg(allow_hyphen_values = true, value_parser = free_text())]
+    text: Vec<String>,
+    /// Which welcome message to show or set
+    #[arg(long, value_enum, default_value = "me")]
+    scope: Scope,
+}
+
+/// Runs `hubbub welcome`.
+pub async fn welcome(globals: &Globals, args: WelcomeArgs) -> Result<(), Failure> {
+    let scope = if args.scope == Scope::Server { "server" } else { "me" };
+    let params = with_text(json!({ "scope": scope }), "text", &args.text);
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    if args.scope == Scope::Server && !args.text.is_empty() {
+        globals.login_as_operator(&client).await?;
+    }
+    if args.scope == Scope::Me {
+        print_notice(
+            "this welcome message applies only to this connection; use --scope server for the server's",
+        );
+    }
+
+    globals
+        .run_command_on(client, "welcome", params, |reply: &TextReply, out| match reply.text.as_str() {
+            "" => out.text(&format!("{}\n", out.style.dim("no welcome is set"))),
+            text => out.text(&format!("{}\n", escape_text(text))),
+        })
+        .await
+}
+
+/// Show or set the name of this connection
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub get name
+
+A name lasts only as long as the connection. To use one for another command, run hubbub --name bob COMMAND.")]
+pub struct NameArgs {
+    /// New name
+    new_name: Option<String>,
+}
+
+/// Runs `hubbub get name` and `hubbub set name`.
+pub async fn name(globals: &Globals, args: NameArgs) -> Result<(), Failure> {
+    if args.new_name.is_some() {
+        print_notice("the name applies only to this connection; use --name with other commands");
+    }
+    let params = with_text(json!({}), "name", args.new_name.as_slice());
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    globals
+        .run_command_on(client, "name", params, |reply: &NameReply, out| {
+            out.text(&format!("{}\n", escape_text(&reply.name)))
+        })
+        .await
+}
+
+/// Sets `params[key]` to the joined `words`, unless there are none.
+fn with_text(mut params: Value, key: &str, words: &[String]) -> Value {
+    if !words.is_empty() {
+        params[key] = json!(words.join(" "));
+    }
+    params
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn absent_text_is_omitted() {
+        assert_eq!(with_text(json!({"a": 1}), "t", &[]), json!({"a": 1}));
+        assert_eq!(with_text(json!({}), "t", &["x".into(), "y".into()]), json!({"t": "x y"}));
+        // An empty argument is sent, because it clears the topic.
+        assert_eq!(with_text(json!({}), "t", &[String::new()]), json!({"t": ""}));
+    }
+}

@@ -1,0 +1,440 @@
+//! `hubbub legacy fleet client`: one test client of a fleet.
+//!
+//! A child process writes the files, so a slow disk never delays messages to the coordinator.
+
+use super::abort::{local_error, stop_signals, interruptible, Abort};
+use super::work_dir::{self, WorkDir};
+use super::monitor::{ProcessMonitor, Sample};
+use super::plan::{Plan, MB};
+use super::writer_process::{hang_error, Progress, WriterProcess, WRITER_GRACE_PERIOD};
+use super::wire::{Coordinator, Stage};
+use crate::progress::{bar, elapsed_fraction, StatusArea, REFRESH_INTERVAL};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::{print_notice, print_error, Output};
+use hubbub_console::units::parse_timeout;
+use async_io::Timer;
+use async_signal::Signals;
+use clap::Args;
+use futures::future::{select, Either};
+use futures::{select_biased, FutureExt};
+use hubbub_shared::encoding::escape::escape_text;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+/// The heartbeat interval, as defined by the protocol.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval between `send_stats` messages, as defined by the protocol.
+const STATS_INTERVAL: Duration = Duration::from_secs(10);
+/// The default timeout for connecting and for the coordinator's responses to `ready` and `done`.
+/// Matches the client library's default.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for an id before assuming that the client is queued. Well above normal network
+/// latency.
+const QUEUED_NOTICE_DELAY: Duration = Duration::from_millis(700);
+
+/// Run one test client
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub legacy fleet client
+  hubbub legacy fleet client --runtime 15 --chunk-size 10 --file-size 50
+  hubbub legacy fleet client --at fleet.example --dir /mnt/disk --runtime 2m
+
+The client writes files to a new directory, syncs each chunk to disk, keeps at most two files, and removes \
+the directory on exit. 1 MB is 1,000,000 bytes. If five clients are already running, it waits in a queue. \
+Exit codes: 2 invalid parameters, or an unusable directory or disk; 3 coordinator unreachable or \
+disconnected; 128 plus the signal number after a signal.")]
+pub struct ClientArgs {
+    /// How long to write, in seconds
+    #[arg(long, value_name = "SECONDS", default_value = "15", value_parser = parse_timeout)]
+    runtime: Duration,
+    /// Chunk size in MB, at least 10
+    #[arg(long, value_name = "MB", default_value = "10", value_parser = parse_megabytes)]
+    chunk_size: f64,
+    /// File size in MB
+    #[arg(long, value_name = "MB", default_value = "50", value_parser = parse_megabytes)]
+    file_size: f64,
+    /// The directory to write to [default: the temporary directory]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Print only the result
+    #[arg(long, short = 'q')]
+    quiet: bool,
+}
+
+fn parse_megabytes(text: &str) -> Result<f64, String> {
+    text.parse().map_err(|_| "expected a size in MB, such as 10 or 12.5".to_owned())
+}
+
+/// Runs `hubbub legacy fleet client`.
+pub async fn run(globals: &Globals, at: Option<&str>, args: ClientArgs) -> Result<(), Abort> {
+    let plan = Plan::new(args.runtime, args.chunk_size, args.file_size).map_err(local_error)?;
+    let mut signals = stop_signals()?;
+    let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
+    let dir = create_work_dir(&parent, &plan)?;
+    let mut writer = WriterProcess::spawn(&dir, &plan)?;
+    let result = run_test(globals, at, &args, &plan, &mut writer, &mut signals).await;
+
+    // Stop the writer before removing its directory, whatever the result.
+    match writer.kill().await {
+        Ok(()) => drop(dir),
+        Err(abort) => {
+            dir.leak();
+            if let Abort::Failure(failure) = abort {
+                print_error(&failure.message);
+            }
+        }
+    }
+
+    let summary = result?;
+    let mut out = Output::new();
+    if globals.json {
+        out.text(&format!("{}\n", summary.json()))?;
+    } else {
+        out.text(&summary.text(&plan))?;
+    }
+    Ok(out.flush()?)
+}
+
+/// Creates a temporary directory in `parent` and checks that there is space for two files.
+fn create_work_dir(parent: &std::path::Path, plan: &Plan) -> Result<WorkDir, Abort> {
+    let write_error = |error: std::io::Error| {
+        local_error(format!("cannot write in {}: {error}; choose another directory with --dir", parent.display()))
+    };
+    let dir = WorkDir::create(parent, work_dir::PREFIX).map_err(write_error)?;
+    let free = work_dir::available_space(dir.path()).map_err(write_error)?;
+    if free < plan.required_space() {
+        return Err(local_error(format!(
+            "not enough disk space: two files need {:.1} MB, and {:.1} MB are free in {}; lower --file-size or choose another directory with --dir",
+            plan.required_space() as f64 / MB,
+            free as f64 / MB,
+            parent.display()
+        )));
+    }
+    Ok(dir)
+}
+
+/// The results of a completed test.
+struct Summary {
+    id: String,
+    elapsed: Duration,
+    files: u64,
+    bytes: u64,
+    /// CPU usage over the whole test, in percent of one core.
+    cpu: f64,
+    /// Memory usage at each sample, in percent of physical memory.
+    memory_samples: Vec<f64>,
+}
+
+impl Summary {
+    fn mean_memory(&self) -> f64 {
+        self.memory_samples.iter().sum::<f64>() / self.memory_samples.len().max(1) as f64
+    }
+
+    fn text(&self, plan: &Plan) -> String {
+        let (cpu, memory) = (self.cpu, self.mean_memory());
+        format!(
+            "client {} done: {:.1} s, {} files of {} MB, {:.0} MB total, cpu {cpu:.1} %, memory {memory:.2} %\n",
+            escape_text(&self.id),
+            self.elapsed.as_secs_f64(),
+            self.files,
+            plan.file_mb,
+            self.bytes as f64 / MB,
+        )
+    }
+
+    fn json(&self) -> serde_json::Value {
+        let round = |value: f64| (value * 1000.0).round() / 1000.0;
+        // Hubbub assigns numeric ids, but another coordinator might not.
+        let id = self.id.parse::<u64>().map_or_else(|_| self.id.clone().into(), serde_json::Value::from);
+        serde_json::json!({
+            "id": id, "ran_s": round(self.elapsed.as_secs_f64()), "files": self.files, "bytes": self.bytes,
+            "cpu_percent": round(self.cpu), "memory_percent": round(self.mean_memory()),
+        })
+    }
+}
+
+/// Checks the plan against a trial write, then connects to the coordinator and runs the test.
+async fn run_test(
+    globals: &Globals,
+    at: Option<&str>,
+    args: &ClientArgs,
+    plan: &Plan,
+    writer: &mut WriterProcess,
+    signals: &mut Signals,
+) -> Result<Summary, Abort> {
+    let trial_time = interruptible(signals, writer.wait_for_trial()).await??;
+    plan.check_feasible(trial_time).map_err(local_error)?;
+    let timeout = globals.timeout.unwrap_or(DEFAULT_TIMEOUT);
+    let coordinator = interruptible(signals, Coordinator::connect(at, timeout)).await??;
+
+    let mut session = Session {
+        plan,
+        quiet: args.quiet,
+        coordinator,
+        status_area: StatusArea::new(!args.quiet),
+        next_heartbeat: Instant::now() + HEARTBEAT_INTERVAL,
+        files: 0,
+        bytes: 0,
+        memory_samples: Vec::new(),
+    };
+    let result = session.run(writer, signals, timeout, globals.timeout).await;
+    session.status_area.clear();
+    result
+}
+
+struct Session<'a> {
+    plan: &'a Plan,
+    quiet: bool,
+    coordinator: Coordinator,
+    status_area: StatusArea,
+    next_heartbeat: Instant,
+    files: u64,
+    bytes: u64,
+    memory_samples: Vec<f64>,
+}
+
+impl Session<'_> {
+    async fn run(
+        &mut self,
+        writer: &mut WriterProcess,
+        signals: &mut Signals,
+        timeout: Duration,
+        queue_timeout: Option<Duration>,
+    ) -> Result<Summary, Abort> {
+        let id = self.request_id(signals, queue_timeout).await?;
+        self.log(&format!("id {} from {}", escape_text(&id), self.coordinator.addr));
+        let sizes = format!("file_stats:{}:{}", self.plan.chunk_mb, self.plan.file_mb);
+        self.coordinator.send(&sizes).await?;
+        self.coordinator.send("ready").await?;
+        self.next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
+        self.wait_for_run_tests(signals, timeout).await?;
+
+        self.coordinator.send("start").await?;
+        self.coordinator.stage = Stage::Writing;
+        let mut monitor = writer.start_writing().await?;
+        let started = Instant::now();
+        let runtime = humantime::format_duration(self.plan.runtime);
+        self.log(&format!("started: writing to {} for {runtime}", writer.dir.display()));
+        let elapsed = self.supervise_writer(writer, signals, &mut monitor, started).await?;
+
+        // Send a final sample if there has been none yet. Otherwise skip it if it covers less than
+        // half an interval, because the coordinator weights all samples equally.
+        if self.memory_samples.is_empty() || monitor.time_since_last_sample() >= STATS_INTERVAL / 2 {
+            self.send_stats(&mut monitor, started).await?;
+        }
+        let cpu = monitor.average_cpu(elapsed).map_err(monitor_error)?;
+
+        interruptible(signals, writer.finish()).await??;
+        self.coordinator.send("done").await?;
+        self.wait_for_close(signals, timeout).await?;
+        self.log("done");
+        let memory_samples = std::mem::take(&mut self.memory_samples);
+        Ok(Summary { id, elapsed, files: self.files, bytes: self.bytes, cpu, memory_samples })
+    }
+
+    fn log(&mut self, message: &str) {
+        if !self.quiet {
+            self.status_area.clear();
+            print_notice(message);
+        }
+    }
+
+    /// Requests an id. If five clients are already running, the response arrives only after one of
+    /// them disconnects.
+    async fn request_id(&mut self, signals: &mut Signals, queue_timeout: Option<Duration>) -> Result<String, Abort> {
+        self.coordinator.send("get_cid").await?;
+        let deadline = queue_timeout.map(|limit| Instant::now() + limit);
+        let mut notice_at = Some(Instant::now() + QUEUED_NOTICE_DELAY);
+        loop {
+            let due = [deadline, notice_at].into_iter().flatten().min();
+            let response = match due {
+                None => Some(self.coordinator.recv(signals).await?),
+                Some(due) => {
+                    let response = self.coordinator.recv(signals);
+                    futures::pin_mut!(response);
+                    match select(response, Timer::at(due)).await {
+                        Either::Left((response, _)) => Some(response?),
+                        Either::Right(_) => None,
+                    }
+                }
+            };
+            match response.as_deref().map(|line| (line, line.strip_prefix("set_cid:"))) {
+                Some((_, Some(id))) => {
+                    self.coordinator.stage = Stage::IdAssigned;
+                    return Ok(id.to_owned());
+                }
+                Some((other, None)) => return Err(self.coordinator.not_a_coordinator(other)),
+                None if deadline.is_some_and(|deadline| Instant::now() >= deadline) => {
+                    let message = "timed out waiting for a free slot";
+                    return Err(Failure::timeout(message).into());
+                }
+                None => {
+                    notice_at = None;
+                    self.coordinator.stage = Stage::Queued;
+                    self.log("waiting in line: the maximum number of clients is already running");
+                }
+            }
+        }
+    }
+
+    /// Waits for the coordinator's `wait_for_run_tests` line.
+    async fn wait_for_run_tests(&mut self, signals: &mut Signals, timeout: Duration) -> Result<(), Abort> {
+        let wait = async {
+            loop {
+                let line = self.recv_with_heartbeats(signals).await?;
+                if line == "run_tests" {
+                    return Ok(());
+                }
+                self.log(&unexpected_line_message(&line));
+            }
+        };
+        futures::pin_mut!(wait);
+        match select(wait, Timer::after(timeout)).await {
+            Either::Left((result, _)) => result,
+            Either::Right(_) => {
+                Err(Failure::timeout("the coordinator assigned an id but did not send run_tests").into())
+            }
+        }
+    }
+
+    /// Receives the coordinator's next line, sending heartbeats while waiting.
+    async fn recv_with_heartbeats(&mut self, signals: &mut Signals) -> Result<String, Abort> {
+        loop {
+            {
+                let line = self.coordinator.recv(signals);
+                futures::pin_mut!(line);
+                if let Either::Left((line, _)) = select(line, Timer::at(self.next_heartbeat)).await {
+                    return line;
+                }
+            }
+            self.heartbeat_if_due().await?;
+        }
+    }
+
+    async fn heartbeat_if_due(&mut self) -> Result<(), Abort> {
+        let now = Instant::now();
+        if now >= self.next_heartbeat {
+            // Schedule from the previous deadline instead of from now, to avoid drift.
+            self.next_heartbeat = (self.next_heartbeat + HEARTBEAT_INTERVAL).max(now);
+            self.coordinator.send("hb").await?;
+            self.log("heartbeat");
+        }
+        Ok(())
+    }
+
+    /// Relays the writer's progress and sends heartbeats and stats until the writer finishes.
+    /// Returns how long it wrote.
+    async fn supervise_writer(
+        &mut self,
+        writer: &mut WriterProcess,
+        signals: &mut Signals,
+        monitor: &mut ProcessMonitor,
+        started: Instant,
+    ) -> Result<Duration, Abort> {
+        let deadline = started + self.plan.runtime + WRITER_GRACE_PERIOD;
+        let mut next_stats = started + STATS_INTERVAL;
+        let mut next_redraw = started;
+        loop {
+            let now = Instant::now();
+            self.heartbeat_if_due().await?;
+            if now >= next_stats {
+                // Schedule from the previous deadline, unless a whole interval was missed.
+                next_stats = Some(next_stats + STATS_INTERVAL).filter(|next| *next > now).unwrap_or(now + STATS_INTERVAL);
+                self.send_stats(monitor, started).await?;
+            }
+            if now >= next_redraw {
+                next_redraw = now + REFRESH_INTERVAL;
+                self.draw_progress(now - started);
+            }
+
+            let due = deadline.min(self.next_heartbeat).min(next_stats).min(next_redraw);
+            let event = {
+                select_biased! {
+                    line = self.coordinator.recv(signals).fuse() => Event::Coordinator(line?),
+                    progress = writer.next_progress().fuse() => Event::Writer(progress?),
+                    // Lowest priority, so that a client resumed after SIGSTOP reads the writer's
+                    // pending output before it checks the deadline.
+                    _ = FutureExt::fuse(Timer::at(due)) => Event::Tick,
+                }
+            };
+            match event {
+                Event::Tick if Instant::now() >= deadline => {
+                    return Err(hang_error("its run time ended"));
+                }
+                Event::Tick => {}
+                Event::Coordinator(line) => self.log(&unexpected_line_message(&line)),
+                Event::Writer(Progress::Finished(elapsed)) => return Ok(elapsed),
+                Event::Writer(Progress::Wrote(bytes)) => {
+                    writer.acknowledge().await;
+                    self.bytes = bytes;
+                }
+                Event::Writer(Progress::Rolled(files)) => {
+                    self.files = files;
+                    self.coordinator.send("file_roll").await?;
+                    self.log(&format!("file {files} is full"));
+                }
+                Event::Writer(Progress::Trial(_)) => {}
+            }
+        }
+    }
+
+    async fn send_stats(&mut self, monitor: &mut ProcessMonitor, started: Instant) -> Result<(), Abort> {
+        let Sample { cpu, memory } = monitor.sample().map_err(monitor_error)?;
+        self.memory_samples.push(memory);
+        self.coordinator.send(&format!("send_stats:{cpu:.2}:{memory:.3}")).await?;
+        let seconds = started.elapsed().as_secs_f64().round();
+        self.log(&format!("after {seconds} s: cpu {cpu:.1} %, memory {memory:.2} %"));
+        Ok(())
+    }
+
+    fn draw_progress(&mut self, elapsed: Duration) {
+        let row = format!(
+            "{}  {} of {} s, {} files, {:.0} MB",
+            bar(elapsed_fraction(elapsed, self.plan.runtime)),
+            elapsed.as_secs(),
+            self.plan.runtime.as_secs(),
+            self.files,
+            self.bytes as f64 / MB
+        );
+        self.status_area.draw(&[row]);
+    }
+
+    /// Waits for the coordinator to close the connection after `done`.
+    async fn wait_for_close(&mut self, signals: &mut Signals, timeout: Duration) -> Result<(), Abort> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let line = {
+                let line = self.coordinator.lines.next();
+                futures::pin_mut!(line);
+                match interruptible(signals, select(line, Timer::at(deadline))).await? {
+                    Either::Left((line, _)) => line,
+                    Either::Right(_) => {
+                        let message = "the coordinator did not close the connection after done";
+                        return Err(Failure::timeout(message).into());
+                    }
+                }
+            };
+            match line {
+                Ok(Some(line)) => self.log(&unexpected_line_message(&line)),
+                // A reset is harmless here, since all messages have been sent.
+                Ok(None) | Err(_) => return Ok(()),
+            }
+        }
+    }
+}
+
+enum Event {
+    Tick,
+    Coordinator(String),
+    Writer(Progress),
+}
+
+fn monitor_error(error: std::io::Error) -> Abort {
+    local_error(format!("cannot read the writer's resource usage: {error}"))
+}
+
+fn unexpected_line_message(line: &str) -> String {
+    format!("unexpected line from the coordinator: {line}")
+}

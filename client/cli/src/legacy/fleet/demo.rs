@@ -1,0 +1,330 @@
+//! `hubbub legacy fleet demo`: runs a temporary coordinator and three differently configured
+//! clients, and prints their report.
+
+use super::abort::{local_error, stop_signals, interruptible, Abort};
+use super::work_dir::WorkDir;
+use super::plan::Plan;
+use super::reports;
+use crate::progress::{bar, elapsed_fraction, StatusArea, REFRESH_INTERVAL};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{Exit, Failure};
+use crate::legacy::hubbubd::{find_program, wait_until_ready, tail};
+use hubbub_console::output::{print_notice, print_error, Output};
+use hubbub_console::units::parse_timeout;
+use async_io::Timer;
+use async_process::{Child, Command, Stdio};
+use async_signal::Signals;
+use clap::Args;
+use futures::future::{join_all, select, Either};
+use futures::{select_biased, AsyncReadExt, FutureExt, StreamExt};
+use hubbub_client::{Delivery, Options, Subscription};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::legacy::fleet::{Event, Report, ALL_CHANNELS};
+use hubbub_shared::run_file::ReadyInfo;
+use rustix::process::{kill_process, Pid, Signal};
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// The time allowed for the hub to start, and for the clients to finish after their run time.
+/// Generous, for heavily loaded machines.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The time allowed for a child process to exit gracefully.
+const GRACE_PERIOD: Duration = Duration::from_secs(8);
+/// Each client's fraction of the run time, chunk size in MB and file size in MB.
+const CLIENTS: [(f64, u32, u32); 3] = [(0.8, 10, 10), (0.9, 10, 20), (1.0, 20, 20)];
+
+/// Run a coordinator and three clients, and print their report
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub legacy fleet demo
+  hubbub legacy fleet demo --runtime 5 --json
+
+The coordinator is a separate hub on free ports. The clients write as fast as the disk allows and need a \
+few hundred MB. All files are removed on exit. Exits with 1 if a client was aborted.")]
+pub struct DemoArgs {
+    /// How long the longest-running client writes, in seconds
+    #[arg(long, value_name = "SECONDS", default_value = "15", value_parser = parse_timeout)]
+    runtime: Duration,
+    /// Path to the server executable [default: hubbubd next to this program, or in PATH]
+    #[arg(long, value_name = "PATH")]
+    hubbubd: Option<PathBuf>,
+    /// The directory for temporary files [default: the temporary directory]
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+}
+
+/// Runs `hubbub legacy fleet demo`.
+pub async fn run(globals: &Globals, args: DemoArgs) -> Result<(), Abort> {
+    // Validate the longest-running client's plan before starting any process.
+    let (_, chunk, file) = CLIENTS[CLIENTS.len() - 1];
+    Plan::new(args.runtime, chunk.into(), file.into()).map_err(local_error)?;
+
+    let mut signals = stop_signals()?;
+    let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
+    // The path must be absolute because the hub runs with a different working directory.
+    let created = std::path::absolute(&parent).and_then(|absolute| WorkDir::create(&absolute, "hubbub-fleet-demo"));
+    let dir = created.map_err(|error| {
+        local_error(format!("cannot write in {}: {error}; choose another directory with --dir", parent.display()))
+    })?;
+
+    let mut children = Vec::new();
+    let result = run_demo(&args, dir.path(), &mut children, &mut signals).await;
+    // Stop the children in reverse order, so that the hub outlives its clients.
+    for child in children.iter_mut().rev() {
+        terminate(child).await;
+    }
+    drop(dir);
+
+    let report = result?;
+    let mut out = Output::new();
+    if globals.json {
+        out.text(&(report.to_json() + "\n"))?;
+    } else {
+        out.text(&reports::format_report(&report))?;
+    }
+    out.flush()?;
+    if report.aborted > 0 {
+        return Err(Failure::new(Exit::Rejected, "a client was aborted").into());
+    }
+    if report.clients.len() < CLIENTS.len() {
+        return Err(Failure::new(Exit::Rejected, "not all clients ran").into());
+    }
+    Ok(())
+}
+
+/// Starts the hub and the clients, displays their progress, and returns the report.
+async fn run_demo(
+    args: &DemoArgs,
+    dir: &Path,
+    children: &mut Vec<Child>,
+    signals: &mut Signals,
+) -> Result<Report, Abort> {
+    let hub = start_hub(args, dir, children, signals).await?;
+    let fleet_addr = hub
+        .legacy
+        .get("fleet")
+        .ok_or_else(|| local_error("this hubbubd does not support the fleet protocol"))?
+        .to_string();
+
+    let options = Options::new(hub.client_addr.to_string()).agent("hubbub legacy fleet demo");
+    let client = options.reconnect(false).follow_redirects(false).connect().await?;
+    let events = client.subscribe([ALL_CHANNELS]).await?;
+    let hub_addr = hub.client_addr;
+    print_notice(&format!("coordinator listening on {fleet_addr}; follow its events with: hubbub -s {hub_addr} sub '{ALL_CHANNELS}'"));
+
+    let mut monitor = RunMonitor { events, rows: Vec::new(), report: None };
+    let mut client_stderrs = Vec::new();
+    for (fraction, chunk, file) in CLIENTS {
+        let runtime = args.runtime.mul_f64(fraction);
+        let mut command = isolated_command("hubbub", std::env::current_exe());
+        let command = command.as_mut().map_err(|failure| local_error(std::mem::take(&mut failure.message)))?;
+        command.args(["legacy", "fleet", "client", "--quiet", "--at", &fleet_addr]).arg("--dir").arg(dir);
+        command.args(["--runtime", &format!("{}ms", runtime.as_millis())]);
+        command.args(["--chunk-size", &chunk.to_string(), "--file-size", &file.to_string()]);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut child = command.spawn().map_err(|error| local_error(format!("cannot start a client: {error}")))?;
+        client_stderrs.push(child.stderr.take());
+        children.push(child);
+    }
+
+    let deadline = Instant::now() + args.runtime + TIMEOUT;
+    let mut status_area = StatusArea::new(true);
+    let mut last_draw = None;
+    let report = loop {
+        let all_exited = children.iter_mut().skip(1).all(|child| matches!(child.try_status(), Ok(Some(_))));
+        // If a client started late or was rejected, no single report covers all clients.
+        if let Some(report) =
+            monitor.report.take_if(|report| all_exited || report.clients.len() == CLIENTS.len())
+        {
+            break Ok(report);
+        }
+        if Instant::now() >= deadline {
+            break Err(Failure::timeout("timed out waiting for the run to finish").into());
+        }
+        if all_exited && monitor.rows.is_empty() {
+            break Err(local_error("no client ran"));
+        }
+        if last_draw.is_none_or(|last_draw: Instant| last_draw.elapsed() >= REFRESH_INTERVAL) {
+            last_draw = Some(Instant::now());
+            status_area.draw(&monitor.render(args.runtime));
+        }
+        select_biased! {
+            signal = FutureExt::fuse(signals.next()) => if let Some(Ok(signal)) = signal { break Err(Abort::Signal(signal)) },
+            result = monitor.process_next_event().fuse() => if let Err(failure) = result { break Err(failure.into()) },
+            _ = FutureExt::fuse(Timer::after(REFRESH_INTERVAL)) => {}
+        }
+    };
+    status_area.clear();
+
+    if !matches!(report, Err(Abort::Signal(_))) {
+        let outputs = join_all(client_stderrs.into_iter().flatten().map(|mut stderr| async move {
+            let mut text = String::new();
+            let read = Box::pin(stderr.read_to_string(&mut text));
+            let _ = select(read, Timer::after(GRACE_PERIOD)).await;
+            text
+        }));
+        for line in outputs.await.iter().flat_map(|text| text.lines()) {
+            print_error(line.strip_prefix("hubbub: ").unwrap_or(line));
+        }
+    }
+    let _ = client.close().await;
+    report
+}
+
+/// Builds a command without `HUBBUB_*` variables that runs in its own process group, so that only
+/// this process receives Ctrl-C.
+fn isolated_command(name: &str, path: std::io::Result<PathBuf>) -> Result<Command, Failure> {
+    let path = path.map_err(|error| Failure::usage(format!("cannot find {name}: {error}")))?;
+    let mut command = std::process::Command::new(path);
+    std::os::unix::process::CommandExt::process_group(&mut command, 0);
+    for (variable, _) in std::env::vars_os() {
+        if variable.to_string_lossy().starts_with("HUBBUB_") {
+            command.env_remove(variable);
+        }
+    }
+    let mut command = Command::from(command);
+    command.kill_on_drop(true);
+    Ok(command)
+}
+
+/// Starts a hub with a fleet listener on free ports and waits until it is ready.
+async fn start_hub(
+    args: &DemoArgs,
+    dir: &Path,
+    children: &mut Vec<Child>,
+    signals: &mut Signals,
+) -> Result<ReadyInfo, Abort> {
+    let program = find_program(args.hubbubd.as_deref())?;
+    let (ready_file, log) = (dir.join("ready.json"), dir.join("log"));
+    let mut command = isolated_command("hubbubd", Ok(program.clone()))?;
+    let output = || File::options().create(true).append(true).open(&log).map(Stdio::from);
+    let spawn_error = |error: std::io::Error| local_error(format!("cannot start {}: {error}", program.display()));
+    command.args([
+        "--listen",
+        "127.0.0.1:0",
+        "--peer-listen",
+        "127.0.0.1:0",
+        "--legacy",
+        "fleet=127.0.0.1:0",
+    ]);
+    command.args(["--name", "demo"]).arg("--run-dir").arg(dir.join("run"));
+    command.arg("--data-dir").arg(dir.join("data")).arg("--ready-file").arg(&ready_file);
+    // The pipe closes however this process exits, which stops the hub.
+    command.arg("--until-stdin-ends").current_dir(dir).stdin(Stdio::piped());
+    command.stdout(output().map_err(spawn_error)?).stderr(output().map_err(spawn_error)?);
+    let mut child = command.spawn().map_err(spawn_error)?;
+    let startup = interruptible(signals, wait_until_ready(&mut child, &ready_file, TIMEOUT)).await;
+    children.push(child);
+    startup?.map_err(|exit| {
+        let Some(status) = exit else { return Failure::timeout("timed out waiting for the hub to start").into() };
+        let last_line = tail(&log).unwrap_or_default().pop();
+        let last_line = last_line
+            .map_or("its log is empty".to_owned(), |line| format!("last log line: {}", escape_text(&line)));
+        let exit_status = crate::commands::messaging::exec::describe_status(status);
+        local_error(format!("the hub {} exited during startup with {exit_status}; {last_line}", program.display()))
+    })
+}
+
+/// Stops a child gracefully, and kills it after the grace period.
+///
+/// The hub stops when `Child::status` closes its stdin. It is not also sent SIGTERM, because a
+/// second shutdown request forces an immediate exit.
+async fn terminate(child: &mut Child) {
+    let stops_on_eof = child.stdin.is_some();
+    if let Some(pid) = i32::try_from(child.id()).ok().and_then(Pid::from_raw) {
+        if !stops_on_eof && matches!(child.try_status(), Ok(None)) {
+            let _ = kill_process(pid, Signal::TERM);
+        }
+    }
+    let exited = {
+        let status = child.status();
+        futures::pin_mut!(status);
+        matches!(select(status, Timer::after(GRACE_PERIOD)).await, Either::Left(_))
+    };
+    if !exited {
+        let _ = child.kill();
+        let _ = child.status().await;
+    }
+}
+
+/// The state of the run, built from its events.
+struct RunMonitor {
+    events: Subscription,
+    rows: Vec<ClientRow>,
+    report: Option<Report>,
+}
+
+struct ClientRow {
+    id: u64,
+    chunk: u32,
+    file: u32,
+    started: Option<Instant>,
+    files: u64,
+    cpu: Option<f64>,
+    status: Option<&'static str>,
+}
+
+impl RunMonitor {
+    /// Waits for the next event and applies it.
+    async fn process_next_event(&mut self) -> Result<(), Failure> {
+        match self.events.next().await {
+            Some(Delivery::Message(message)) => {
+                if let Ok(event) = serde_json::from_str(message.data.get()) {
+                    self.apply(event);
+                }
+                Ok(())
+            }
+            Some(Delivery::Gap(_) | Delivery::Reconnected) => Ok(()),
+            Some(Delivery::Disconnected) | None => {
+                Err(Failure::new(Exit::NoConnection, "lost the connection to the coordinator"))
+            }
+        }
+    }
+
+    fn apply(&mut self, event: Event) {
+        match event {
+            Event::Joined { id, .. } => {
+                let row = ClientRow { id, chunk: 0, file: 0, started: None, files: 0, cpu: None, status: None };
+                self.rows.push(row);
+            }
+            Event::FileStats { id, chunk_mb, file_mb } => {
+                self.update_row(id, |row| (row.chunk, row.file) = (chunk_mb as u32, file_mb as u32));
+            }
+            Event::Started { id } => self.update_row(id, |row| row.started = Some(Instant::now())),
+            Event::Stats { id, cpu_percent, .. } => self.update_row(id, |row| row.cpu = Some(cpu_percent)),
+            Event::FileRoll { id, files } => self.update_row(id, |row| row.files = files),
+            Event::Ended(client) => self.update_row(client.id, |row| row.status = Some(client.status.as_str())),
+            Event::Report(report) => self.report = Some(report),
+            _ => {}
+        }
+    }
+
+    fn update_row(&mut self, id: u64, update: impl FnOnce(&mut ClientRow)) {
+        if let Some(row) = self.rows.iter_mut().find(|row| row.id == id) {
+            update(row);
+        }
+    }
+
+    fn render(&self, runtime: Duration) -> Vec<String> {
+        self.rows.iter().map(|row| row.render(runtime)).collect()
+    }
+}
+
+impl ClientRow {
+    fn render(&self, runtime: Duration) -> String {
+        let fraction = CLIENTS.iter().find(|(_, chunk, file)| (*chunk, *file) == (self.chunk, self.file));
+        let total = runtime.mul_f64(fraction.map_or(1.0, |(fraction, ..)| *fraction));
+        let elapsed = self.started.map_or(Duration::ZERO, |started| started.elapsed());
+        let progress = if self.status.is_some() { 1.0 } else { elapsed_fraction(elapsed, total).min(0.99) };
+        let cpu = self.cpu.map_or_else(String::new, |cpu| format!(", cpu {cpu:.0} %"));
+        let state = self.status.map_or_else(String::new, |status| format!("  {status}"));
+        let files = match (self.files, self.file) {
+            (_, 0) => String::new(),
+            (1, file) => format!("  1 file of {file} MB"),
+            (files, file) => format!("  {files} files of {file} MB"),
+        };
+        format!("{}  {}{files}{cpu}{state}", self.id, bar(progress))
+    }
+}

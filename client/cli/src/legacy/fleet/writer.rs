@@ -1,0 +1,247 @@
+//! The writer process of a test client.
+//!
+//! It is a separate process so that its CPU and memory usage can be measured in isolation. It writes a
+//! trial chunk, waits for `go` on stdin, and then writes files until its run time has elapsed. Each further
+//! byte on stdin acknowledges one chunk. Only a few chunks may be unacknowledged, so suspending the parent
+//! (Ctrl-Z) also pauses the writer. When stdin closes or the parent dies, the writer removes its directory
+//! and exits.
+//!
+//! Progress is reported on stdout:
+//!
+//! ```text
+//! trial MICROSECONDS      duration of the trial chunk
+//! wrote BYTES             a chunk was written; total bytes so far
+//! roll FILES              a file was completed; total files so far
+//! over MICROSECONDS       the run time has elapsed; actual time spent writing
+//! failed MESSAGE          a fatal error
+//! ```
+
+use super::work_dir;
+use hubbub_console::exit::{Exit, Failure};
+use async_signal::{Signal, Signals};
+use clap::Args;
+use futures::StreamExt;
+use rustix::process::set_parent_process_death_signal;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufRead, ErrorKind, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{sync_channel, Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+/// Bytes per write call, large enough to make the system call overhead negligible.
+const BLOCK_SIZE: usize = 1 << 20;
+
+/// The maximum number of unacknowledged chunks. At the minimum chunk size this is 80 MB, or about
+/// 25 ms of writing to a RAM disk.
+const MAX_UNACKED_CHUNKS: usize = 8;
+/// The byte that acknowledges a chunk.
+pub const ACK_BYTE: u8 = b'.';
+
+/// Write files for `hubbub legacy fleet client`
+#[derive(Debug, Args)]
+pub struct WriterArgs {
+    /// The directory to write to, which is removed on exit
+    dir: PathBuf,
+    /// Chunk size in bytes
+    chunk: u64,
+    /// File size in bytes
+    file: u64,
+    /// How long to write, in microseconds
+    runtime: u64,
+}
+
+/// Runs `hubbub legacy fleet writer`.
+pub fn run(args: &WriterArgs) -> Result<(), Failure> {
+    // The directory is removed recursively on exit, so reject one that may hold other data.
+    if !work_dir::is_fresh(&args.dir).unwrap_or(false) {
+        let message = "the writer requires an empty directory created by `hubbub legacy fleet client`";
+        return Err(Failure::usage(message));
+    }
+
+    // Install the cleanup handler before requesting the parent-death signal.
+    let signal_handler = spawn_signal_handler(args.dir.clone());
+    // The parent's death is detected by this signal or by EOF on stdin, whichever comes first. EOF
+    // also covers a parent that has already died.
+    let death_signal = set_parent_process_death_signal(Some(rustix::process::Signal::TERM));
+    signal_handler.and(death_signal.map_err(io::Error::from))
+        .map_err(|error| Failure::usage(format!("cannot monitor the parent process: {error}")))?;
+
+    let mut writer = Writer::new(args);
+    let mut stdin = io::stdin().lock();
+    let result = (|| {
+        let started = Instant::now();
+        writer.write_chunk(args.chunk.min(args.file), None)?;
+        let elapsed = started.elapsed();
+        writer.discard_trial()?;
+        report(&format!("trial {}", elapsed.as_micros()))?;
+
+        let mut line = String::new();
+        if stdin.read_line(&mut line)? == 0 {
+            return Ok(());
+        }
+        drop(stdin);
+
+        let started = Instant::now();
+        let acks = spawn_ack_reader(args.dir.clone())?;
+        writer.write_until(started + Duration::from_micros(args.runtime), &acks)?;
+        report(&format!("over {}", started.elapsed().as_micros()))?;
+        // Stay alive until stdin closes, so that the parent can take its final sample.
+        while acks.recv().is_ok() {}
+        Ok(())
+    })();
+
+    if let Err(error) = result {
+        let message = writer.describe_error(&error);
+        // The parent also removes the directory, but it may already have exited.
+        let _ = report(&format!("failed {message}"));
+        work_dir::remove(&args.dir);
+        return Err(Failure::silent(Exit::Usage));
+    }
+    work_dir::remove(&args.dir);
+    Ok(())
+}
+
+fn report(line: &str) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    writeln!(out, "{line}")?;
+    out.flush()
+}
+
+/// Spawns a thread that removes the directory and exits the process on a termination signal.
+fn spawn_signal_handler(dir: PathBuf) -> io::Result<()> {
+    let mut signals = Signals::new([Signal::Term, Signal::Int, Signal::Hup])?;
+    spawn_thread("signals", move || {
+        futures::executor::block_on(signals.next());
+        work_dir::remove(&dir);
+        std::process::exit(0);
+    })
+}
+
+/// Spawns a thread that forwards each byte on stdin as an acknowledgment. On EOF, it removes the
+/// directory and exits the process.
+fn spawn_ack_reader(dir: PathBuf) -> io::Result<Receiver<()>> {
+    // The parent cannot acknowledge more chunks than are outstanding.
+    let (sender, receiver) = sync_channel(MAX_UNACKED_CHUNKS);
+    spawn_thread("input", move || {
+        for byte in io::stdin().lock().bytes() {
+            if byte.is_err() || sender.send(()).is_err() {
+                break;
+            }
+        }
+        work_dir::remove(&dir);
+        std::process::exit(0);
+    })?;
+    Ok(receiver)
+}
+
+fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    std::thread::Builder::new().name(name.to_owned()).spawn(work).map(drop)
+}
+
+struct Writer<'a> {
+    args: &'a WriterArgs,
+    /// The block that is written repeatedly. It is random so that the storage cannot compress it.
+    block: Vec<u8>,
+    /// The file being written and its size in bytes.
+    current_file: Option<(File, u64)>,
+    completed_files: u64,
+    bytes_written: u64,
+}
+
+impl<'a> Writer<'a> {
+    fn new(args: &'a WriterArgs) -> Self {
+        let mut block = vec![0; BLOCK_SIZE];
+        fastrand::fill(&mut block);
+        Writer { args, block, current_file: None, completed_files: 0, bytes_written: 0 }
+    }
+
+    fn path(&self, number: u64) -> PathBuf {
+        self.args.dir.join(format!("file-{number}"))
+    }
+
+    /// Writes files until `deadline`, pausing while too many chunks are unacknowledged.
+    fn write_until(&mut self, deadline: Instant, acks: &Receiver<()>) -> io::Result<()> {
+        let mut unacked = 0;
+        loop {
+            unacked -= acks.try_iter().count().min(unacked);
+            if unacked == MAX_UNACKED_CHUNKS {
+                match acks.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                    Ok(()) => unacked -= 1,
+                    Err(RecvTimeoutError::Timeout) => return Ok(()),
+                    // Stdin has closed, so the process is about to exit.
+                    Err(RecvTimeoutError::Disconnected) => return Err(ErrorKind::UnexpectedEof.into()),
+                }
+            }
+            unacked += 1;
+            let file_len = self.current_file.as_ref().map_or(0, |(_, bytes)| *bytes);
+            if !self.write_chunk(self.args.chunk.min(self.args.file - file_len), Some(deadline))? {
+                return Ok(());
+            }
+            report(&format!("wrote {}", self.bytes_written))?;
+            if self.current_file.as_ref().is_some_and(|(_, bytes)| *bytes >= self.args.file) {
+                self.current_file = None;
+                self.completed_files += 1;
+                // Keep at most two files on disk: the last complete one and the next.
+                if let Some(oldest) = self.completed_files.checked_sub(2) {
+                    remove_file(&self.path(oldest))?;
+                }
+                report(&format!("roll {}", self.completed_files))?;
+            }
+        }
+    }
+
+    /// Writes and syncs one chunk. Returns `false` if `deadline` passes before the chunk is
+    /// complete.
+    fn write_chunk(&mut self, bytes: u64, deadline: Option<Instant>) -> io::Result<bool> {
+        if self.current_file.is_none() {
+            let file = OpenOptions::new().write(true).create_new(true).open(self.path(self.completed_files))?;
+            self.current_file = Some((file, 0));
+        }
+        let Some((file, file_len)) = &mut self.current_file else { return Ok(false) };
+        let mut remaining = bytes;
+        while remaining > 0 {
+            if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                return Ok(false);
+            }
+            let marker = self.bytes_written.to_le_bytes();
+            self.block[..marker.len()].copy_from_slice(&marker);
+            let len = usize::try_from(remaining).map_or(BLOCK_SIZE, |remaining| remaining.min(BLOCK_SIZE));
+            file.write_all(&self.block[..len])?;
+            remaining -= len as u64;
+            *file_len += len as u64;
+            self.bytes_written += len as u64;
+        }
+        file.sync_data()?;
+        Ok(true)
+    }
+
+    /// Deletes the trial file and resets the counters.
+    fn discard_trial(&mut self) -> io::Result<()> {
+        self.current_file = None;
+        self.bytes_written = 0;
+        remove_file(&self.path(0))
+    }
+
+    fn describe_error(&self, error: &io::Error) -> String {
+        let dir = self.args.dir.parent().unwrap_or(&self.args.dir).display();
+        if !matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+            return format!("cannot write in {dir}: {error}");
+        }
+        let file_len = self.current_file.as_ref().map_or(0, |(_, bytes)| *bytes);
+        let mb = |bytes: u64| bytes as f64 / super::plan::MB;
+        let free =
+            work_dir::available_space(&self.args.dir).map_or_else(|e| e.to_string(), |b| format!("{:.1} MB", mb(b)));
+        format!(
+            "the disk is full: file {} needed {:.1} MB more, and {free} were free in {dir}",
+            self.completed_files + 1,
+            mb(self.args.file - file_len.min(self.args.file)),
+        )
+    }
+}
+
+fn remove_file(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}

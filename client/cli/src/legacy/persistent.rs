@@ -1,0 +1,285 @@
+//! `hubbub legacy persistent`: a client for the persistent protocol, in plain JSON or jsonpickle
+//! form.
+
+use crate::commands::bench::report::{round, Latencies};
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::Failure;
+use hubbub_console::output::Output;
+use crate::commands::ping::PingArgs;
+use hubbub_console::units::{parse_count, format_count};
+use clap::{Args, Subcommand, ValueEnum};
+use hubbub_client::legacy::persistent::{Connection, Error, Options};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::json as raw_json;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+use serde_json::{json, Value};
+use std::time::{Duration, Instant};
+
+/// The latency that indicates a TCP delayed ACK. This is Linux's minimum delay.
+const STALL_THRESHOLD: Duration = Duration::from_millis(40);
+/// The maximum `--size`, in bytes.
+const MAX_SIZE: u64 = 1 << 20;
+
+/// Send requests over one connection using the persistent protocol
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub legacy persistent ping
+  hubbub legacy persistent uuid 'Build 512' --pickle
+  hubbub legacy persistent normalize 'DR. MÜLLER,  Anna' --at hub.example:7411
+  hubbub legacy persistent bench --msgs 100k
+
+The server accepts this protocol on its client port.")]
+pub struct PersistentArgs {
+    #[command(subcommand)]
+    command: PersistentCommand,
+    #[command(flatten)]
+    connect: ConnectArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum PersistentCommand {
+    /// Measure round-trip time over one connection
+    #[command(after_help = "\
+Examples:
+  hubbub legacy persistent ping
+  hubbub legacy persistent ping --count 1 --timeout 1s && echo alive
+  hubbub legacy persistent ping --json --count 100 --interval 0 | jq .rtt_us")]
+    Ping(PingArgs),
+    Uuid(UuidArgs),
+    Normalize(NormalizeArgs),
+    Bench(BenchArgs),
+    /// Stop the server
+    #[command(after_help = "\
+Examples:
+  hubbub legacy persistent shutdown
+  hubbub legacy persistent shutdown --data-dir ~/.local/share/hubbub
+
+Requires the operator token, from --token or from the server's data directory (--data-dir). A server that \
+runs with --allow-shutdown lets any client on the same machine stop it.")]
+    Shutdown,
+}
+
+/// Connection options shared by all subcommands.
+#[derive(Debug, Args)]
+struct ConnectArgs {
+    /// The server's address [default: --server]
+    #[arg(long, global = true, value_name = "ADDR")]
+    at: Option<String>,
+    /// Encode messages as jsonpickle, with class names
+    #[arg(long, global = true)]
+    pickle: bool,
+}
+
+/// Generate a UUID
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub legacy persistent uuid
+  hubbub legacy persistent uuid 'Build 512' --json")]
+struct UuidArgs {
+    /// A title to echo in the response
+    title: Vec<String>,
+}
+
+/// Convert names to their canonical form
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub legacy persistent normalize 'DR. MÜLLER,  Anna'
+  hubbub legacy persistent normalize 'acme  gmbh' --kind organisation")]
+struct NormalizeArgs {
+    /// The names to normalize, one per argument
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+    /// The kind of name, if known
+    #[arg(long)]
+    kind: Option<NameKind>,
+}
+
+#[derive(Debug, Clone, Copy, ValueEnum)]
+enum NameKind {
+    Person,
+    Organisation,
+}
+
+/// Benchmark small requests over one connection
+///
+/// Requests are sent sequentially: each waits for the previous response.
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  hubbub legacy persistent bench
+  hubbub legacy persistent bench --pickle --msgs 100k --size 1000
+  hubbub legacy persistent bench --service uuid --json | jq .answered_us.p99")]
+struct BenchArgs {
+    /// Number of requests
+    #[arg(long, value_name = "N", default_value = "10k", value_parser = parse_count)]
+    msgs: u64,
+    /// The service to call; each request is {"title":TEXT}
+    #[arg(long, value_name = "NAME", default_value = "echo")]
+    service: String,
+    /// Length of TEXT in bytes
+    #[arg(long, value_name = "B", default_value = "32", value_parser = clap::value_parser!(u64).range(0..=MAX_SIZE))]
+    size: u64,
+}
+
+/// Runs `hubbub legacy persistent`.
+pub async fn run(globals: &Globals, args: PersistentArgs) -> Result<(), Failure> {
+    let connect = args.connect;
+    match args.command {
+        PersistentCommand::Ping(ping_args) => ping(globals, &connect, &ping_args).await,
+        PersistentCommand::Uuid(args) => uuid(globals, &connect, args).await,
+        PersistentCommand::Normalize(args) => normalize(globals, &connect, args).await,
+        PersistentCommand::Bench(args) => bench(globals, &connect, args).await,
+        PersistentCommand::Shutdown => shutdown(globals, &connect).await,
+    }
+}
+
+impl ConnectArgs {
+    /// Connects to the first reachable address.
+    async fn open(&self, globals: &Globals) -> Result<Connection, Failure> {
+        let addrs = globals.addresses(self.at.as_deref());
+        let mut last_failure = None;
+        for addr in addrs {
+            let mut options = Options::new(addr);
+            if self.pickle {
+                options = options.pickle();
+            }
+            if let Some(timeout) = globals.timeout {
+                options = options.connect_timeout(timeout).request_timeout(timeout);
+            }
+            match options.connect().await {
+                Ok(connection) => return Ok(connection),
+                Err(error @ Error::Rejected { .. }) => return Err(error.into()),
+                Err(error) => last_failure = Some(error.into()),
+            }
+        }
+        Err(last_failure.unwrap_or_else(|| Failure::usage("specify at least one address with --at")))
+    }
+}
+
+async fn ping(globals: &Globals, connect: &ConnectArgs, ping_args: &PingArgs) -> Result<(), Failure> {
+    let connection = connect.open(globals).await?;
+    let ping = async || {
+        connection.ping().await?;
+        let pid = connection.process_id();
+        Ok((format!("process {pid}"), json!({ "process_id": pid })))
+    };
+    ping_args.measure(globals.json, ping).await?;
+    let _ = connection.close().await;
+    Ok(())
+}
+
+async fn bench(globals: &Globals, connect: &ConnectArgs, args: BenchArgs) -> Result<(), Failure> {
+    let connection = connect.open(globals).await?;
+    let request = json!({ "title": "x".repeat(args.size as usize) });
+    let mut latencies = Latencies::new();
+    let mut stalls = 0_u64;
+
+    let start = Instant::now();
+    for _ in 0..args.msgs {
+        let sent_at = Instant::now();
+        let _: IgnoredAny = connection.call(&args.service, &request).await?;
+        let latency = sent_at.elapsed();
+        latencies.record(latency);
+        stalls += u64::from(latency >= STALL_THRESHOLD);
+    }
+
+    let elapsed = start.elapsed();
+    let rate = args.msgs as f64 / elapsed.as_secs_f64().max(f64::MIN_POSITIVE);
+    let _ = connection.close().await;
+
+    let mut out = Output::new();
+    if globals.json {
+        let line = json!({
+            "bench": "persistent",
+            "target": args.service,
+            "requests": args.msgs,
+            "seconds": round(elapsed.as_secs_f64(), 6),
+            "requests_per_s": round(rate, 1),
+            "answered_us": latencies.json(),
+            "at_least_40_ms": stalls,
+        });
+        out.text(&format!("{line}\n"))?;
+    } else {
+        out.text(&format!(
+            "{} requests to {} over one connection in {:.3} s: {} per second\n",
+            format_count(args.msgs),
+            escape_text(&args.service),
+            elapsed.as_secs_f64(),
+            format_count(rate.round() as u64)
+        ))?;
+        let [p50, p90, p99, _, max] = latencies.cells();
+        out.text(&format!("p50 {p50}  p90 {p90}  p99 {p99}  max {max}\n"))?;
+        out.text(&match stalls {
+            0 => "none took 40 ms or more\n".to_owned(),
+            count => format!("{} took 40 ms or more\n", format_count(count)),
+        })?;
+    }
+    out.flush()
+}
+
+async fn uuid(globals: &Globals, connect: &ConnectArgs, args: UuidArgs) -> Result<(), Failure> {
+    let connection = connect.open(globals).await?;
+    let data = match args.title.as_slice() {
+        [] => Value::Null,
+        words => json!({ "title": words.join(" ") }),
+    };
+    let response = connection.request("uuid", data).await?;
+    let mut out = Output::new();
+    print_field(&response, "uuid", globals, &mut out)?;
+    out.flush()?;
+    let _ = connection.close().await;
+    Ok(())
+}
+
+async fn normalize(globals: &Globals, connect: &ConnectArgs, args: NormalizeArgs) -> Result<(), Failure> {
+    let connection = connect.open(globals).await?;
+    let mut out = Output::new();
+    for name in &args.names {
+        let data = match args.kind {
+            None => json!({ "name": name }),
+            Some(NameKind::Person) => json!({ "name": name, "kind": "person" }),
+            Some(NameKind::Organisation) => json!({ "name": name, "kind": "organisation" }),
+        };
+        let response = connection.request("normalize", data).await?;
+        print_field(&response, "normalized", globals, &mut out)?;
+    }
+    out.flush()?;
+    let _ = connection.close().await;
+    Ok(())
+}
+
+async fn shutdown(globals: &Globals, connect: &ConnectArgs) -> Result<(), Failure> {
+    let connection = connect.open(globals).await?;
+    match globals.explicit_token()? {
+        Some(token) => connection.shutdown_as_operator(&token).await?,
+        None => connection.shutdown().await?,
+    }
+    let pid = connection.process_id();
+
+    let mut out = Output::new();
+    if globals.json {
+        out.text(&format!("{}\n", json!({ "process_id": pid })))?;
+    } else {
+        out.text(&format!("process {pid} at {} is stopping\n", escape_text(connection.addr())))?;
+    }
+    out.flush()
+}
+
+/// Prints `field` of the response, or the whole response with `--json`.
+///
+/// Also prints the whole response if the field is missing, which happens when a client overrides a
+/// built-in service.
+fn print_field(response: &RawValue, field: &str, globals: &Globals, out: &mut Output) -> Result<(), Failure> {
+    if globals.json {
+        return out.json(response);
+    }
+    let value: Value = serde_json::from_str(response.get()).unwrap_or_default();
+    match value.get(field).and_then(Value::as_str).or(value.as_str()) {
+        Some(text) => out.text(&format!("{}\n", escape_text(text))),
+        None => out.text(&format!("{}\n", escape_text(&raw_json::compact(response.get())))),
+    }
+}

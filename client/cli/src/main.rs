@@ -1,0 +1,22 @@
+//! The `hubbub` command-line client.
+
+mod commands;
+mod progress;
+mod cli;
+mod legacy;
+mod text_args;
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    let exit = match cli::parse().and_then(|cli| async_io::block_on(cli::run(cli))) {
+        Ok(exit) => exit,
+        Err(failure) => {
+            if !failure.message.is_empty() {
+                hubbub_console::output::print_error(&failure.message);
+            }
+            failure.exit
+        }
+    };
+    ExitCode::from(exit as u8)
+}

@@ -1,0 +1,462 @@
+//! Global options, and connecting and authenticating with them.
+
+use crate::exit::Failure;
+use crate::known_servers;
+use crate::credentials;
+use crate::output::{OutputFormat, Output};
+use crate::local_servers::{self, LiveServer};
+use crate::units::parse_timeout;
+use clap::Args;
+use hubbub_client::{Client, Error, Fingerprint, Options};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::run_file::TOKEN_FILE;
+use hubbub_shared::DEFAULT_CLIENT_ADDR;
+use serde::de::DeserializeOwned;
+use serde::Serialize;
+use serde_json::{Map, Value};
+use serde_json::json;
+use serde_json::value::RawValue;
+use std::ffi::OsString;
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+const DEFAULT_PORT: u16 = 7411;
+
+/// Options shared by all subcommands.
+#[derive(Debug, Clone, Args)]
+#[command(next_help_heading = "Global options")]
+pub struct Globals {
+    /// Hub address, or a comma-separated list of addresses
+    ///
+    /// The first reachable address is used. Use tls://HOST for TLS and https://HOST for a secure
+    /// WebSocket. After hubbub login SERVER, that server is the default
+    #[arg(long, short = 's', env = "HUBBUB_SERVER", default_value = "127.0.0.1:7411", value_name = "ADDR")]
+    #[arg(global = true, hide_env_values = true)]
+    pub server: String,
+    /// Client name to connect with
+    #[arg(long, short = 'n', global = true, value_name = "NAME")]
+    pub name: Option<String>,
+    /// Parse payloads as JSON and print JSON output
+    #[arg(long, global = true)]
+    pub json: bool,
+    /// Timeout [default: 5s; 30s for pub, msg, request]
+    ///
+    /// A duration such as 500ms or 2m. Most commands apply it separately to connecting and to each
+    /// reply
+    #[arg(long, short = 't', global = true, value_name = "DURATION", value_parser = parse_timeout)]
+    pub timeout: Option<Duration>,
+    /// Server data directory containing the operator token [default: detected if you run the server
+    /// on this machine]
+    #[arg(long, env = "HUBBUB_DATA_DIR", global = true, value_name = "PATH", hide_short_help = true)]
+    #[arg(hide_env_values = true)]
+    pub data_dir: Option<PathBuf>,
+    /// Runtime directory in which local servers register [default: $XDG_RUNTIME_DIR/hubbub, or
+    /// hubbub-run-UID in the temporary directory]
+    #[arg(long, env = "HUBBUB_RUN_DIR", global = true, value_name = "PATH", hide_short_help = true)]
+    #[arg(hide_env_values = true)]
+    pub run_dir: Option<PathBuf>,
+    /// Authenticate with this token instead of the credentials saved by hubbub login
+    #[arg(long, env = "HUBBUB_TOKEN", global = true, value_name = "TOKEN", hide_short_help = true)]
+    #[arg(hide_env_values = true)]
+    pub token: Option<String>,
+    /// Trust the server certificate with this fingerprint, and save it for later connections
+    #[arg(
+        long,
+        env = "HUBBUB_FINGERPRINT",
+        global = true,
+        value_name = "SHA256:HEX",
+        hide_short_help = true
+    )]
+    #[arg(hide_env_values = true)]
+    pub fingerprint: Option<Fingerprint>,
+    /// Client certificate (PEM) to authenticate with over tls://
+    #[arg(long, env = "HUBBUB_CERT", global = true, value_name = "FILE", hide_short_help = true)]
+    #[arg(hide_env_values = true)]
+    pub cert: Option<PathBuf>,
+    /// Private key (PEM) for --cert [default: the --cert file]
+    #[arg(long, env = "HUBBUB_KEY", global = true, value_name = "FILE", hide_short_help = true)]
+    #[arg(hide_env_values = true)]
+    pub key: Option<PathBuf>,
+}
+
+/// The action to take when the connection is lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnDisconnect {
+    /// Fail the command.
+    Exit,
+    /// Reconnect automatically.
+    Reconnect,
+}
+
+impl Globals {
+    /// Connects to the hub.
+    pub async fn connect(&self, on_disconnect: OnDisconnect) -> Result<Client, Failure> {
+        self.connect_with(on_disconnect, |options| options).await
+    }
+
+    /// Connects to the hub after applying `configure` to the client options.
+    pub async fn connect_with(
+        &self,
+        on_disconnect: OnDisconnect,
+        configure: impl FnOnce(Options) -> Options,
+    ) -> Result<Client, Failure> {
+        let options = configure(self.options(on_disconnect)?);
+        loop {
+            match options.clone().connect().await {
+                Ok(client) => return Ok(client),
+                Err(error) if known_servers::prompt_for_trust(&error, &self.server)? => {}
+                Err(error) => return Err(self.connect_failure(error)),
+            }
+        }
+    }
+
+    /// Builds the client options from the command line and the saved credentials.
+    pub fn options(&self, on_disconnect: OnDisconnect) -> Result<Options, Failure> {
+        let pinned = self.fingerprint;
+        let mut options = Options::from_servers(&with_default_ports(&self.server))
+            .agent(concat!("hubbub ", env!("CARGO_PKG_VERSION")))
+            .reconnect(on_disconnect == OnDisconnect::Reconnect)
+            // Most commands do not display direct messages.
+            .direct_messages(false)
+            // Long-running commands may be redirected to another server. One-shot commands such as
+            // `drain` and `stats` must reach the specified one.
+            .follow_redirects(on_disconnect == OnDisconnect::Reconnect)
+            .fingerprint_verifier(move |addr, fingerprint| known_servers::is_trusted(addr, fingerprint, pinned));
+
+        if let Some(name) = &self.name {
+            options = options.name(name);
+        }
+        if let Some(timeout) = self.timeout {
+            options = options.connect_timeout(timeout).command_timeout(timeout);
+        }
+        if let Some(certificate) = &self.cert {
+            let read = |path: &Path| {
+                std::fs::read(path)
+                    .map_err(|e| Failure::usage(format!("cannot read {}: {e}", path.display())))
+            };
+            let key = self.key.as_ref().unwrap_or(certificate);
+            options = options.client_certificate(&read(certificate)?, &read(key)?)?;
+        }
+        if let Some(token) = self.login_token()? {
+            options = options.token(token);
+        }
+
+        let globals = self.clone();
+        Ok(options.fallback_token(move |local, peer| {
+            // `--data-dir` applies only to servers on this machine.
+            let explicit_dir =
+                globals.data_dir.clone().filter(|_| peer.ip().is_loopback() || peer.ip() == local.ip());
+            read_token(&globals.local_data_dir((local, peer)).or(explicit_dir)?.join(TOKEN_FILE)).ok()
+        }))
+    }
+
+    /// Returns the data directory of the server at the other end of a connection, if this user runs it.
+    fn local_data_dir(&self, addrs: (SocketAddr, SocketAddr)) -> Option<PathBuf> {
+        local_servers::data_dir_of_peer(&self.runtime_dir(), default_data_dir(|key| std::env::var_os(key)), addrs)
+    }
+
+    /// Returns the `--token` value, or else the token saved for this server.
+    fn login_token(&self) -> Result<Option<String>, Failure> {
+        if self.token.is_some() {
+            return Ok(self.token.clone());
+        }
+        Ok(credentials::find(&with_default_ports(&self.server))?.map(|login| login.token))
+    }
+
+    /// Appends a hint to a permission error. Returns other failures unchanged.
+    pub fn add_permission_hint(&self, mut failure: Failure) -> Failure {
+        let Some(message) = failure.message.strip_prefix("not-allowed: ") else { return failure };
+
+        let default = credentials::default_server();
+        let server = if self.server == default.as_deref().unwrap_or(DEFAULT_CLIENT_ADDR) {
+            String::new()
+        } else {
+            format!(" {}", self.server)
+        };
+
+        let hint = match &self.token {
+            Some(_) if message.contains("that token") => "the token was set by --token or HUBBUB_TOKEN".to_owned(),
+            None if message.contains("that token") => {
+                format!("your saved login is no longer valid; run hubbub login{server} to renew it or hubbub logout{server} to remove it")
+            }
+            None if message.contains("requires admin privileges")
+                && self.login_token().is_ok_and(|saved| saved.is_some()) =>
+            {
+                format!("you are not logged in as an admin; if you run the server, pass its --data-dir or run hubbub logout{server}")
+            }
+            _ if message.contains("log in") => format!("to log in, run: hubbub login{server}"),
+            _ if message.starts_with("permission denied") => "run hubbub access to see your permissions".to_owned(),
+            _ => return failure,
+        };
+
+        failure.message += &format!("\n{}", escape_text(&hint));
+        failure
+    }
+
+    /// Converts a connection error to a failure. If the connection was refused, lists the servers
+    /// running on this machine.
+    pub fn connect_failure(&self, error: Error) -> Failure {
+        let refused =
+            matches!(&error, Error::Connect { source, .. } if source.kind() == ErrorKind::ConnectionRefused);
+        let mut failure = Failure::from(error);
+        if refused {
+            let files = local_servers::run_files(&self.runtime_dir());
+            let ready = files.iter().filter(|run| LiveServer::from_run_file(run).is_some()).map(|run| &run.ready);
+            let servers: Vec<_> =
+                ready.map(|info| format!("{} at {}", escape_text(&info.name), info.client_addr)).collect();
+            failure.message += &match servers.as_slice() {
+                [] => "; start a server with hubbubd".to_owned(),
+                servers => format!("; local servers: {} (select one with --server)", servers.join(", ")),
+            };
+        }
+        failure
+    }
+
+    /// Returns the addresses in `servers`, or else in `--server`, with default ports added.
+    pub fn addresses(&self, servers: Option<&str>) -> Vec<String> {
+        let all = with_default_ports(servers.unwrap_or(&self.server));
+        all.split(',').filter(|addr| !addr.is_empty()).map(str::to_owned).collect()
+    }
+
+    /// Returns the runtime directory in which local servers register.
+    pub fn runtime_dir(&self) -> PathBuf {
+        self.run_dir.clone().unwrap_or_else(local_servers::runtime_dir)
+    }
+
+    /// Returns the output format selected by `--json` and `--raw`.
+    pub fn output_format(&self, raw: bool) -> OutputFormat {
+        match (self.json, raw) {
+            (true, _) => OutputFormat::Json,
+            (false, true) => OutputFormat::Raw,
+            (false, false) => OutputFormat::Human,
+        }
+    }
+
+    /// Connects, runs one command and prints its reply: verbatim with `--json`, otherwise through
+    /// `print`.
+    pub async fn run_command<T: DeserializeOwned>(
+        &self,
+        op: &str,
+        args: impl Serialize,
+        print: impl FnOnce(&T, &mut Output) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let client = self.connect(OnDisconnect::Exit).await?;
+        self.run_command_on(client, op, args, print).await
+    }
+
+    /// Like [`Self::run_command`], but uses and then closes an existing connection.
+    ///
+    /// If the command requires a login and this user runs the server, retries it as the operator.
+    pub async fn run_command_on<T: DeserializeOwned>(
+        &self,
+        client: Client,
+        op: &str,
+        args: impl Serialize,
+        print: impl FnOnce(&T, &mut Output) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let reply: Box<RawValue> = match client.command(op, &args).await {
+            Err(Error::Rejected(error)) if error.requires_login() => match self.local_operator_token(&client)? {
+                Some(token) => {
+                    client.login_with_token(&token).await?;
+                    client.command(op, &args).await?
+                }
+                None => return Err(error.into()),
+            },
+            reply => reply?,
+        };
+
+        let mut out = Output::new();
+        if self.json {
+            out.json(&reply)?;
+        } else {
+            print(&parse_reply(&reply)?, &mut out)?;
+        }
+        out.flush()?;
+
+        // The command succeeded, so an error while closing is irrelevant.
+        let _ = client.close().await;
+        Ok(())
+    }
+
+    /// Logs in with the operator token, if one is available.
+    ///
+    /// Fails if there is none and the client is anonymous. Otherwise the hub decides whether the
+    /// current login suffices.
+    pub async fn login_as_operator(&self, client: &Client) -> Result<(), Failure> {
+        if let Some(token) = self.operator_token(client)? {
+            let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
+        } else if self.token.is_none() && client.account().is_none() {
+            let message = format!(
+                "this command requires admin privileges, and you do not run the server at {} on this machine; log in with hubbub login or pass --token; if you do run it, pass its --data-dir or --run-dir",
+                client.addr()
+            );
+            return Err(Failure::usage(message));
+        }
+        Ok(())
+    }
+
+    /// Returns the `--token` value, or else the operator token in `--data-dir`.
+    pub fn explicit_token(&self) -> Result<Option<String>, Failure> {
+        if let Some(token) = &self.token {
+            return Ok(Some(token.clone()));
+        }
+        self.data_dir.as_ref().map(|dir| read_token(&dir.join(TOKEN_FILE))).transpose()
+    }
+
+    /// Returns the operator token from `--data-dir`, or else that of the connected server if this
+    /// user runs it on this machine.
+    ///
+    /// A token that was found automatically is only ever sent to the process it belongs to. Returns
+    /// `None` with `--token`, because the client is then already logged in.
+    pub fn operator_token(&self, client: &Client) -> Result<Option<String>, Failure> {
+        if self.token.is_some() {
+            return Ok(None);
+        }
+        if let Some(token) = self.explicit_token()? {
+            return Ok(Some(token));
+        }
+        self.local_operator_token(client)
+    }
+
+    /// Returns the operator token of the connected server, if the client is anonymous and this user
+    /// runs the server on this machine.
+    fn local_operator_token(&self, client: &Client) -> Result<Option<String>, Failure> {
+        if self.token.is_some() || client.account().is_some() {
+            return Ok(None);
+        }
+        let data_dir = client.socket_addrs().and_then(|addrs| self.local_data_dir(addrs));
+        data_dir.map(|dir| read_token(&dir.join(TOKEN_FILE))).transpose()
+    }
+
+    /// Connects to the hub and calls [`Self::login_as_operator`].
+    pub async fn connect_as_admin(&self) -> Result<Client, Failure> {
+        let client = self.connect(OnDisconnect::Exit).await?;
+        self.login_as_operator(&client).await?;
+        Ok(client)
+    }
+
+    /// Runs an admin command and prints `message` on success.
+    pub async fn run_admin_command(&self, op: &str, args: Map<String, Value>, message: &str) -> Result<(), Failure> {
+        let client = self.connect_as_admin().await?;
+        self.run_command_on(client, op, args, |_: &Value, out| out.text(&format!("{}\n", escape_text(message)))).await
+    }
+}
+
+/// Adds the default port to each address in a comma-separated list that lacks one.
+fn with_default_ports(servers: &str) -> String {
+    let normalize = |addr: &str| {
+        if addr.is_empty() {
+            return String::new();
+        }
+        for (scheme, port) in [("tls://", DEFAULT_PORT), ("https://", 443), ("http://", 80)] {
+            // A URL from a browser's address bar may have a channel as its path.
+            if let Some(authority) =
+                addr.strip_prefix(scheme).and_then(|rest| rest.split(['/', '?', '#']).next())
+            {
+                return format!("{scheme}{}", with_default_port(authority, port));
+            }
+        }
+        with_default_port(addr, DEFAULT_PORT)
+    };
+    servers.split(',').map(|addr| normalize(addr.trim())).collect::<Vec<_>>().join(",")
+}
+
+/// Adds the `default` port to `addr` if it has none. A bare port number refers to localhost.
+pub fn with_default_port(addr: &str, default: u16) -> String {
+    match addr.rsplit_once(':') {
+        None if !addr.is_empty() && addr.bytes().all(|byte| byte.is_ascii_digit()) => format!("127.0.0.1:{addr}"),
+        // In an IPv6 address, the port follows the closing bracket.
+        Some((host, _)) if !host.contains(':') || host.ends_with(']') => addr.to_owned(),
+        Some(_) if !addr.starts_with('[') => format!("[{addr}]:{default}"),
+        _ => format!("{addr}:{default}"),
+    }
+}
+
+fn read_token(path: &Path) -> Result<String, Failure> {
+    match std::fs::read_to_string(path) {
+        Ok(token) if !token.trim().is_empty() => Ok(token.trim().to_owned()),
+        Ok(_) => Err(Failure::usage(format!("operator token file {} is empty", path.display()))),
+        Err(e) => Err(Failure::usage(format!(
+            "cannot read the operator token from {}: {e}; pass the server's data directory with --data-dir or HUBBUB_DATA_DIR, or log in as an admin with hubbub login",
+            path.display()
+        ))),
+    }
+}
+
+/// Returns the server's default data directory according to the XDG Base Directory Specification,
+/// which ignores relative paths.
+pub fn default_data_dir(env: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    xdg_dir(env, "XDG_DATA_HOME", ".local/share")
+}
+
+/// Returns the directory for state that persists between invocations.
+pub fn state_dir() -> Option<PathBuf> {
+    xdg_dir(|key| std::env::var_os(key), "XDG_STATE_HOME", ".local/state")
+}
+
+/// Returns the user's `hubbub` configuration directory.
+pub fn config_dir() -> Option<PathBuf> {
+    xdg_dir(|key| std::env::var_os(key), "XDG_CONFIG_HOME", ".config")
+}
+
+fn xdg_dir(env: impl Fn(&str) -> Option<OsString>, variable: &str, fallback: &str) -> Option<PathBuf> {
+    let absolute = |key| env(key).map(PathBuf::from).filter(|path| path.is_absolute());
+    let base = absolute(variable).or_else(|| Some(absolute("HOME")?.join(fallback)))?;
+    Some(base.join("hubbub"))
+}
+
+/// Deserializes a reply from the hub.
+pub fn parse_reply<T: DeserializeOwned>(reply: &RawValue) -> Result<T, Failure> {
+    serde_json::from_str(reply.get()).map_err(|e| Error::BadReply(e.to_string()).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::exit::Exit;
+
+    #[test]
+    fn default_port_is_added_when_missing() {
+        assert_eq!(with_default_ports("alpha, beta:1,[::1]:2"), "alpha:7411,beta:1,[::1]:2");
+        assert_eq!(with_default_ports(""), "");
+        assert_eq!(
+            with_default_ports("https://a/ops,http://a,https://a:1/"),
+            "https://a:443,http://a:80,https://a:1"
+        );
+        assert_eq!(
+            with_default_ports("tls://alpha,tls://[::1]/,tls://b:1"),
+            "tls://alpha:7411,tls://[::1]:7411,tls://b:1"
+        );
+        for (input, expected) in [
+            ("alpha", "alpha:9500"),
+            ("alpha:1", "alpha:1"),
+            ("21050", "127.0.0.1:21050"),
+            ("70000", "127.0.0.1:70000"),
+            ("127.0.0.1", "127.0.0.1:9500"),
+            ("::1", "[::1]:9500"),
+            ("[::1]", "[::1]:9500"),
+            ("[::1]:7", "[::1]:7"),
+        ] {
+            assert_eq!(with_default_port(input, 9500), expected);
+        }
+    }
+
+    #[test]
+    fn default_data_dir_follows_xdg() {
+        let with_env = |pairs: &'static [(&str, &str)]| {
+            default_data_dir(|key| pairs.iter().find(|(k, _)| *k == key).map(|(_, v)| OsString::from(v)))
+        };
+        assert_eq!(with_env(&[("XDG_DATA_HOME", "/d"), ("HOME", "/h")]), Some("/d/hubbub".into()));
+        assert_eq!(with_env(&[("XDG_DATA_HOME", "d"), ("HOME", "/h")]), Some("/h/.local/share/hubbub".into()));
+        assert_eq!(with_env(&[]), None);
+    }
+
+    #[test]
+    fn unreadable_token_error_includes_hint() {
+        let failure = read_token(Path::new("/nonexistent/operator.token")).expect_err("no such file");
+        assert_eq!(failure.exit, Exit::Usage);
+        assert!(failure.message.contains("--data-dir") && failure.message.contains("/nonexistent/"));
+    }
+}

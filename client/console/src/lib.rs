@@ -1,0 +1,19 @@
+//! Support code shared by the `hubbub` command and its terminal UI: connection options, saved
+//! credentials, exit codes and output formatting.
+//!
+//! This crate is internal. Programs that connect to a hub use `hubbub-client`.
+
+pub mod connect;
+pub mod exit;
+pub mod private_file;
+pub mod known_servers;
+pub mod input;
+pub mod credentials;
+pub mod output;
+pub mod local_servers;
+pub mod prompt;
+pub mod render;
+pub mod style;
+pub mod table;
+pub mod units;
+

@@ -1,0 +1,56 @@
+//! Formats incoming items for the line-based front ends.
+
+use crate::inbox::{Incoming, ServiceRequest};
+use hubbub_console::output::{push_json, OutputFormat};
+use hubbub_console::render;
+use hubbub_console::style::Style;
+use hubbub_client::Event;
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::{json, text, Payload};
+
+/// Appends `incoming` to `out` as lines of text or JSON.
+pub fn push_incoming(incoming: &Incoming, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
+    match incoming {
+        Incoming::Message(message) => render::push_message(message, format, style, out),
+        Incoming::Gap(gap) => push_notice("gap", &render::gap(gap), format, style, out),
+        Incoming::Event(event) => push_event(event, format, style, out),
+        Incoming::Request(request) => push_request(request, format, out),
+        Incoming::Unsubscribed(pattern) => {
+            let message = format!("unsubscribed from {pattern}: the hub rejected the subscription");
+            push_notice("error", &message, format, style, out);
+        }
+        Incoming::Closed => {}
+    }
+}
+
+fn push_event(event: &Event, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
+    if let (OutputFormat::Json, Some((code, message))) = (format, render::event_as_notice(event)) {
+        return push_notice(code, &message, format, style, out);
+    }
+    if let Some(line) = render::event(event, style) {
+        out.extend_from_slice(line.as_bytes());
+        out.push(b'\n');
+    }
+}
+
+fn push_notice(code: &str, message: &str, format: OutputFormat, style: Style, out: &mut Vec<u8>) {
+    match format {
+        OutputFormat::Json => json::push_notice(code, message, out),
+        _ => out.extend_from_slice(style.dim(&format!("* {}", escape_text(message))).as_bytes()),
+    }
+    out.push(b'\n');
+}
+
+fn push_request(request: &ServiceRequest, format: OutputFormat, out: &mut Vec<u8>) {
+    let payload = Payload::Json(request.data.get());
+    let [id, service, from] = [&request.request_id, &request.service, &request.from].map(|s| escape_text(s));
+    match format {
+        OutputFormat::Json => {
+            let mut object = Vec::new();
+            json::push_request(&id, &service, &from, payload, &mut object);
+            push_json(&String::from_utf8_lossy(&object), out);
+            out.push(b'\n');
+        }
+        _ => text::push_request(&id, &service, &from, payload, out),
+    }
+}

@@ -1,0 +1,261 @@
+//! Submits input lines, runs local commands and displays the results.
+
+use crate::full::model::conversation::ConversationKind;
+use crate::full::model::entry::{text_payload, EntryKind};
+use crate::full::text::sanitize::sanitize_line;
+use super::{App, SendConfirmation, Effect, Mode, SearchState, PasswordPrompt, MAX_HISTORY_LINES};
+use crate::history::contains_secret;
+use crate::parser::{needs_password_prompt, Target};
+use crate::local_commands::{LocalCommand, LocalOp};
+use hubbub_shared::protocol::command::Op;
+use hubbub_shared::encoding::text::split_command;
+
+/// The result of executing an input line.
+#[derive(Debug, Default)]
+pub struct LineResult {
+    /// The reply, in the hub's text encoding.
+    pub output: String,
+    /// Error messages.
+    pub failures: Vec<String>,
+    /// Whether the line may have taken effect despite the failure, because no reply arrived.
+    pub in_doubt: bool,
+    /// The recipient and text of a sent direct message.
+    pub sent_direct: Option<(String, String)>,
+}
+
+/// Splits a slash command into its name and arguments. Returns `None` for message text.
+fn split_slash_command(line: &str) -> Option<(&str, &str)> {
+    let rest = line.strip_prefix('/').filter(|rest| !rest.starts_with('/'))?;
+    let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
+    Some((&rest[..end], rest[end..].trim()))
+}
+
+/// Returns `true` if `line` is message text rather than a command.
+fn is_message(line: &str) -> bool {
+    split_slash_command(line).is_none()
+}
+
+/// Returns the hub operation that `line` invokes, if any.
+fn hub_op(line: &str) -> Option<Op> {
+    split_slash_command(line).and(split_command(line).0).map(|spec| spec.op)
+}
+
+impl App {
+    /// Sends the draft, first asking for confirmation if it has more than `paste-lines` lines.
+    pub(super) fn send_draft(&mut self) {
+        let text = self.active().draft.text();
+        if text.trim().is_empty() {
+            self.active_mut().draft.take();
+            return;
+        }
+        let line_count = self.active().draft.lines().len();
+        if line_count > self.config.paste_lines {
+            self.mode = Mode::Confirm(SendConfirmation { text, line_count });
+            return;
+        }
+        self.send(text);
+    }
+
+    pub(super) fn send_confirmed(&mut self) {
+        if let Mode::Confirm(confirm) = std::mem::replace(&mut self.mode, Mode::Typing) {
+            self.send(confirm.text);
+        }
+    }
+
+    pub(super) fn send(&mut self, line: String) {
+        if let Some(name) = needs_password_prompt(&line) {
+            self.active_mut().draft.take();
+            self.mode = Mode::Password(PasswordPrompt { name: name.to_owned(), password: String::new() });
+            return;
+        }
+        if self.active().kind == ConversationKind::Anonymous && is_message(&line) {
+            return self.flash("this conversation has several senders; reply with /msg NAME TEXT");
+        }
+
+        self.active_mut().draft.take();
+        self.record_history(&line);
+        self.active_mut().scroll_to_newest();
+        let is_bare_part = hub_op(&line) == Some(Op::Unsubscribe) && !line.trim().contains(' ');
+        if is_bare_part && self.active().kind == ConversationKind::Anonymous {
+            return self.remove(self.active_index);
+        }
+
+        // Local commands need no connection.
+        let local = split_slash_command(&line).and_then(|(word, rest)| Some((LocalCommand::find(word)?, rest)));
+        if let Some((command, rest)) =
+            local.filter(|(command, rest)| command.full_screen_only && !(command.requires_args() && rest.is_empty()))
+        {
+            return self.run_local(command.op, rest);
+        }
+
+        let line = self.expand_arguments(line);
+        let active = self.active();
+        let (target, source) = (active.target(), active.kind.clone());
+        if let Some(Target::User(_)) = target {
+            self.active_mut().pinned = true;
+        }
+        self.emit(Effect::Execute { line, target, source });
+    }
+
+    /// Fills in implied arguments: the pattern for a bare `/part`, and the server for `/msg NAME`
+    /// if that user has a conversation.
+    fn expand_arguments(&self, line: String) -> String {
+        let Some((word, rest)) = split_slash_command(&line) else { return line };
+        match (hub_op(&line), &self.active().kind) {
+            (Some(Op::Unsubscribe), ConversationKind::Channel(pattern)) if rest.is_empty() => {
+                format!("/{word} {}", hubbub_shared::encoding::text::quoted(pattern.as_str()))
+            }
+            (Some(Op::Msg), _) => {
+                let (name, text) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+                let target = self.find_direct(name).and_then(|index| self.conversations[index].target());
+                match target {
+                    Some(Target::User(qualified_name)) if !text.is_empty() => format!("/{word} {qualified_name} {text}"),
+                    _ => line,
+                }
+            }
+            _ => line,
+        }
+    }
+
+    fn record_history(&mut self, line: &str) {
+        if contains_secret(line) {
+            return;
+        }
+        if self.input_history.last().is_none_or(|last| last != line) {
+            self.input_history.push(line.to_owned());
+        }
+        if self.input_history.len() > MAX_HISTORY_LINES {
+            self.input_history.remove(0);
+        }
+        // The history file cannot represent multi-line entries.
+        if !line.contains('\n') {
+            self.emit(Effect::SaveHistory(line.to_owned()));
+        }
+    }
+
+    /// Adds unsent text to the in-memory input history, so that it can be recalled.
+    pub(super) fn stash_in_history(&mut self, text: &str) {
+        if !text.trim().is_empty() && !contains_secret(text) && !self.input_history.iter().any(|entry| entry == text) {
+            self.input_history.push(text.to_owned());
+        }
+    }
+
+    /// Displays the result of `line` in the conversation where it was typed.
+    pub fn handle_line_result(&mut self, source: &ConversationKind, line: &str, result: LineResult) {
+        let source_index = self.conversations.iter().position(|c| c.kind == *source);
+        // Fall back to the hub conversation if the source was closed.
+        let index = source_index.unwrap_or(0);
+        let now = self.now;
+
+        if let Some(op) = hub_op(line) {
+            if op == Op::Topic {
+                self.invalidate_topics();
+            }
+            if matches!(op, Op::Who | Op::Subscribe | Op::Name) {
+                self.conversations[index].members_polled_at = 0;
+            }
+        }
+        if let Some((to, text)) = &result.sent_direct {
+            self.push_sent_direct(to, text_payload(text));
+        }
+
+        let output = result.output.trim_end_matches('\n');
+        // The text encoding ends a reply with an `ok` summary. Display that summary first.
+        let (rows, summary) = output.rsplit_once('\n').map_or(("", output), |(rows, summary)| (rows, summary));
+        let summary = summary.strip_prefix("ok ").unwrap_or(summary);
+        let summary = if summary == "ok" { "" } else { summary };
+        if !rows.is_empty() {
+            let text = format!("{summary}\n{rows}");
+            self.conversations[index].scrollback.push(now, EntryKind::Reply(text.into()));
+        } else if !summary.is_empty() {
+            self.conversations[index].push_notice(now, summary);
+        }
+
+        // The joins at startup are reported with an empty line.
+        let is_text = !line.is_empty() && is_message(line);
+        for failure in &result.failures {
+            let text = match (is_text, result.in_doubt) {
+                (true, true) => format!("{failure}; may not have been sent: {line}"),
+                (true, false) => format!("{failure}; not sent: {line}"),
+                (false, _) => failure.clone(),
+            };
+            self.conversations[index].scrollback.push(now, EntryKind::Error(text.into()));
+        }
+        if !is_text || result.failures.is_empty() {
+            return;
+        }
+
+        self.stash_in_history(line);
+        // Restore the draft only if the line was certainly not sent, or Enter could send it twice.
+        if source_index.is_some() && !result.in_doubt && self.conversations[index].draft.is_empty() {
+            self.conversations[index].draft.set(line);
+        }
+    }
+
+    /// Runs a full-screen command with the arguments `rest`.
+    pub fn run_local(&mut self, op: LocalOp, rest: &str) {
+        match op {
+            // The parser turns these into other actions.
+            LocalOp::Me | LocalOp::Query => {}
+            LocalOp::Go => self.activate_by_name(rest),
+            LocalOp::Mute => self.toggle_mute(rest),
+            LocalOp::Away => match (self.away.is_some(), rest.is_empty()) {
+                (true, true) => self.clear_away(),
+                (_, true) => self.set_away("away".to_owned()),
+                (_, false) => {
+                    self.clear_away();
+                    self.set_away(rest.to_owned());
+                }
+            },
+            LocalOp::Clear => self.active_mut().clear(),
+            LocalOp::Search => {
+                self.start_search();
+                if let Mode::Search(search) = &mut self.mode {
+                    search.text = rest.to_owned();
+                }
+                self.find_next(true);
+            }
+            LocalOp::Keys => self.mode = Mode::Help(0),
+        }
+    }
+
+    /// Finds a conversation by name or by its 1-based position in the list.
+    fn find_by_name(&self, name: &str) -> Option<usize> {
+        let name = name.trim_matches('"').trim_start_matches('#');
+        let number = name.parse::<usize>().ok().and_then(|n| n.checked_sub(1));
+        let all = || self.conversations.iter();
+        let exact = all().position(|c| c.label() == name || c.name() == name);
+        let number = number.filter(|n| *n < self.conversations.len());
+        exact.or_else(|| all().position(|c| c.name().eq_ignore_ascii_case(name))).or(number)
+    }
+
+    fn activate_by_name(&mut self, name: &str) {
+        match self.find_by_name(name) {
+            Some(index) => self.activate(index),
+            None => {
+                let text = format!(
+                    "no conversation named {}; use /join CHANNEL or /query NAME",
+                    sanitize_line(name)
+                );
+                let now = self.now;
+                self.active_mut().scrollback.push(now, EntryKind::Error(text.into()));
+            }
+        }
+    }
+
+    /// Toggles muting of the named conversation, or of the active one if `name` is empty.
+    pub(super) fn toggle_mute(&mut self, name: &str) {
+        let index = if name.is_empty() { Some(self.active_index) } else { self.find_by_name(name) };
+        let Some(index) = index else { return self.activate_by_name(name) };
+        let conversation = &mut self.conversations[index];
+        conversation.muted = !conversation.muted;
+        let verb = if conversation.muted { "muted" } else { "unmuted" };
+        let text = format!("{verb} {}", conversation.name());
+        self.flash(text);
+    }
+
+    pub(super) fn start_search(&mut self) {
+        let saved_scroll = self.active().scroll;
+        self.mode = Mode::Search(SearchState { saved_scroll, ..SearchState::default() });
+    }
+}

@@ -1,0 +1,308 @@
+//! Manages the conversation list: lookup, creation, eviction and persistence.
+
+use crate::full::model::conversation::{Conversation, ConversationKind};
+use crate::full::model::entry::{ChatMessage, EntryKind};
+use crate::full::model::saved_state::{recent_messages, SavedMessage, SavedState};
+use super::{App, Mode, Query};
+use crate::parser::Target;
+use hubbub_shared::names::Pattern;
+use serde_json::value::RawValue;
+
+/// Maximum number of direct conversations. Beyond it, messages from new senders go to the hub
+/// conversation, unless an idle conversation can be evicted.
+const MAX_DIRECT_CONVERSATIONS: usize = 500;
+/// Size limit of all scrollbacks together: several days of traffic for a busy team.
+const MAX_TOTAL_BYTES: usize = 128 << 20;
+
+/// Splits `NAME@SERVER` into the name and the optional server.
+fn split_user(name: &str) -> (&str, Option<&str>) {
+    match name.split_once('@') {
+        Some((bare, server)) => (bare, Some(server)),
+        None => (name, None),
+    }
+}
+
+/// Returns `true` for the names that the hub generates for unnamed clients: `anon-` and six hex
+/// digits.
+fn is_anonymous(name: &str) -> bool {
+    let digits = split_user(name).0.strip_prefix("anon-").unwrap_or_default();
+    digits.len() == 6 && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+impl App {
+    /// Activates the conversation for `target`, creating it if the target is a user.
+    pub fn activate_target(&mut self, target: &Target) {
+        match target {
+            Target::Channel(name) => {
+                if let Some(index) = self.find_channel(name) {
+                    self.activate(index);
+                }
+            }
+            Target::User(name) => {
+                let index = self.open_direct(name);
+                // Resolve a bare name again, because its owner may have changed.
+                if split_user(name).1.is_none() {
+                    self.conversations[index].server = None;
+                    self.send_query(Query::UserServer(name.clone()));
+                }
+                self.conversations[index].pinned = true;
+                self.activate(index);
+            }
+        }
+    }
+
+    /// Returns the index of the conversation for a channel: an exact match, or else the first
+    /// matching pattern.
+    pub fn find_channel(&self, name: &str) -> Option<usize> {
+        let is_exact = |conversation: &Conversation| match &conversation.kind {
+            ConversationKind::Channel(pattern) => pattern.as_str() == name,
+            _ => false,
+        };
+        // Consecutive messages usually belong to the same channel.
+        if self.conversations.get(self.last_channel_index).is_some_and(is_exact) {
+            return Some(self.last_channel_index);
+        }
+        let covers = |conversation: &Conversation| match &conversation.kind {
+            ConversationKind::Channel(pattern) => pattern.matches(name),
+            _ => false,
+        };
+        let all = || self.conversations.iter();
+        all().position(is_exact).or_else(|| all().position(covers))
+    }
+
+    /// Returns the index of the direct conversation for `NAME` or `NAME@SERVER`.
+    ///
+    /// A qualified name matches a conversation on that server, or else one whose server is unknown.
+    /// A bare name matches regardless of the server.
+    pub(super) fn find_direct(&self, name: &str) -> Option<usize> {
+        let (bare, server) = split_user(name);
+        let is_named = |c: &Conversation, name: &str| {
+            c.kind.user().is_some_and(|user| user.eq_ignore_ascii_case(name))
+        };
+        let has_bare_name =
+            |c: &Conversation| c.kind.user().is_some_and(|p| split_user(p).0.eq_ignore_ascii_case(bare));
+        let all = || self.conversations.iter();
+        match server {
+            None => all().position(|c| is_named(c, bare)),
+            Some(server) => all()
+                .position(|c| has_bare_name(c) && c.server.as_deref() == Some(server))
+                .or_else(|| all().position(|c| is_named(c, name)))
+                .or_else(|| all().position(|c| is_named(c, bare) && c.server.is_none())),
+        }
+    }
+
+    /// Like [`Self::find_direct`], but creates the conversation if necessary.
+    pub(super) fn open_direct(&mut self, name: &str) -> usize {
+        let (bare, server) = split_user(name);
+        let index = match self.find_direct(name) {
+            Some(index) => index,
+            // The bare name is in use for another server, so keep the qualified name.
+            None if self.find_direct(bare).is_some() => self.add(ConversationKind::Direct(name.to_owned())),
+            None => self.add(ConversationKind::Direct(bare.to_owned())),
+        };
+        if let Some(server) = server {
+            self.conversations[index].server = Some(server.to_owned());
+        }
+        index
+    }
+
+    /// Returns the conversation for an incoming direct message, or `None` if the limit is reached.
+    ///
+    /// A conversation with a draft is never reassigned to another server, so that the draft cannot
+    /// reach the wrong user.
+    pub(super) fn direct_for_sender(&mut self, name: &str, server: Option<&str>) -> Option<usize> {
+        // Scripts get a new generated name on every connection, so they share one conversation
+        // unless the user has written to them.
+        if is_anonymous(name) && self.find_direct(name).is_none() {
+            return Some(self.open_anonymous());
+        }
+
+        let Some(server) = server else {
+            return self.find_direct(name).or_else(|| self.reserve_direct_slot().then(|| self.open_direct(name)));
+        };
+        let qualified_name = format!("{name}@{server}");
+        if let Some(index) = self.find_direct(&qualified_name) {
+            let c = &self.conversations[index];
+            if c.server.as_deref() == Some(server) || c.draft.is_empty() {
+                self.conversations[index].server = Some(server.to_owned());
+                return Some(index);
+            }
+        }
+
+        // If the previous server is no longer alive, assume that the user has failed over.
+        if let Some(index) = self.find_direct(name) {
+            let c = &self.conversations[index];
+            let server_is_dead = c.server.as_ref().is_some_and(|previous| !self.connection.live_servers.contains(previous));
+            if server_is_dead && c.draft.is_empty() {
+                let (now, text) = (self.now, format!("{name} is now on {server}"));
+                self.conversations[index].push_notice(now, text);
+                self.conversations[index].server = Some(server.to_owned());
+                return Some(index);
+            }
+        }
+
+        if !self.reserve_direct_slot() {
+            return None;
+        }
+        let index = match self.find_direct(name) {
+            Some(_) => self.add(ConversationKind::Direct(qualified_name)),
+            None => self.add(ConversationKind::Direct(name.to_owned())),
+        };
+        self.conversations[index].server = Some(server.to_owned());
+        Some(index)
+    }
+
+    /// Returns the index of the anonymous conversation, creating it if necessary.
+    fn open_anonymous(&mut self) -> usize {
+        let existing = self.conversations.iter().position(|c| c.kind == ConversationKind::Anonymous);
+        existing.unwrap_or_else(|| self.add(ConversationKind::Anonymous))
+    }
+
+    /// Restores the anonymous messages saved by the previous session.
+    pub fn restore_anonymous(&mut self, messages: &[SavedMessage]) {
+        for saved in messages {
+            // The file may have been edited.
+            let Ok(data) = RawValue::from_string(saved.data.clone()) else { continue };
+            let index = self.open_anonymous();
+            self.conversations[index].scrollback.push(saved.at, EntryKind::Message(ChatMessage::new(&*saved.from, data)));
+        }
+    }
+
+    /// Returns `true` if another direct conversation fits, evicting the least recently active idle
+    /// one if necessary.
+    fn reserve_direct_slot(&mut self) -> bool {
+        let is_direct = |c: &Conversation| matches!(c.kind, ConversationKind::Direct(_));
+        if self.conversations.iter().filter(|c| is_direct(c)).count() < MAX_DIRECT_CONVERSATIONS {
+            return true;
+        }
+        let idle = |c: &Conversation| is_direct(c) && c.unread == 0 && c.draft.is_empty() && !c.pinned;
+        let all = self.conversations.iter().enumerate().filter(|(index, c)| idle(c) && *index != self.active_index);
+        let oldest = all.min_by_key(|(_, c)| c.scrollback.last().map_or(0, |entry| entry.timestamp));
+        match oldest.map(|(index, _)| index) {
+            Some(index) => self.remove(index),
+            None => return false,
+        }
+        true
+    }
+
+    pub(super) fn add(&mut self, kind: ConversationKind) -> usize {
+        // Channels are listed before direct conversations.
+        let is_channel = |kind: &ConversationKind| matches!(kind, ConversationKind::Hub | ConversationKind::Channel(_));
+        let channels = self.conversations.iter().take_while(|c| is_channel(&c.kind)).count();
+        let index = if is_channel(&kind) { channels } else { self.conversations.len() };
+        self.conversations.insert(index, Conversation::new(kind, self.config.scrollback));
+        if index <= self.active_index {
+            self.active_index += 1;
+        }
+        self.refresh_switcher();
+        index
+    }
+
+    pub(super) fn remove(&mut self, index: usize) {
+        if index == 0 || index >= self.conversations.len() {
+            return;
+        }
+        let was_active = index == self.active_index;
+        let removed = self.conversations.remove(index);
+        self.stash_in_history(&removed.draft.text());
+        if self.active_index >= index {
+            self.active_index -= 1;
+        }
+        if was_active {
+            self.mode = Mode::Typing;
+            self.active_mut().mark_read();
+        }
+    }
+
+    /// Synchronizes the channel conversations with the subscribed `patterns`. Returns the index of
+    /// the last one added, if any.
+    pub fn sync_channels(&mut self, patterns: &[Pattern]) -> Option<usize> {
+        let is_unsubscribed = |c: &Conversation| match &c.kind {
+            ConversationKind::Channel(pattern) => !patterns.contains(pattern),
+            _ => false,
+        };
+        while let Some(index) = self.conversations.iter().position(is_unsubscribed) {
+            self.remove(index);
+        }
+
+        let mut added = None;
+        for pattern in patterns {
+            let kind = ConversationKind::Channel(pattern.clone());
+            if self.conversations.iter().any(|c| c.kind == kind) {
+                continue;
+            }
+            let index = self.add(kind);
+            added = Some(index);
+            if let Some(channel) = self.conversations[index].channel() {
+                self.load_channel(&channel);
+            }
+        }
+        added
+    }
+
+    /// Closes the direct conversation with `user`.
+    pub fn close_direct(&mut self, user: &str) {
+        if let Some(index) = self.find_direct(user) {
+            self.remove(index);
+        }
+    }
+
+    /// Restores the direct conversations and mute settings of the previous session.
+    pub fn restore(&mut self, saved: &SavedState) {
+        for name in &saved.users {
+            let index = self.open_direct(name);
+            self.conversations[index].pinned = true;
+            if split_user(name).1.is_none() {
+                self.send_query(Query::UserServer(name.clone()));
+            }
+        }
+        for conversation in &mut self.conversations {
+            let label = conversation.label();
+            conversation.muted = saved.muted.contains(&label);
+        }
+    }
+
+    /// Returns the state to save for the next session. Unpinned direct conversations are omitted.
+    pub fn saved_state(&self) -> SavedState {
+        let all = || self.conversations.iter();
+        let channel = |c: &Conversation| match &c.kind {
+            ConversationKind::Channel(pattern) => Some(pattern.clone()),
+            _ => None,
+        };
+        let saved_user = |c: &Conversation| match c.target() {
+            // Generated names do not outlive their connection.
+            Some(Target::User(name)) if c.pinned && !is_anonymous(&name) => Some(name),
+            _ => None,
+        };
+        let anonymous = all().find(|c| c.kind == ConversationKind::Anonymous);
+        let newest_first = anonymous.into_iter().flat_map(|c| c.scrollback.iter().rev());
+        let messages = newest_first.filter_map(|entry| match &entry.kind {
+            EntryKind::Message(message) => Some((entry.timestamp, &*message.from, message.data.get())),
+            _ => None,
+        });
+
+        SavedState {
+            channels: all().filter_map(channel).collect(),
+            users: all().filter_map(saved_user).collect(),
+            muted: all().filter(|c| c.muted).map(Conversation::label).collect(),
+            active: Some(self.active().label()),
+            anonymous: recent_messages(messages),
+        }
+    }
+
+    /// Enforces [`MAX_TOTAL_BYTES`] by repeatedly halving the largest inactive scrollback.
+    pub(super) fn enforce_memory_limit(&mut self) {
+        let size = |c: &Conversation| c.scrollback.bytes();
+        let now = self.now;
+        while self.conversations.iter().map(size).sum::<usize>() > MAX_TOTAL_BYTES {
+            let inactive = self.conversations.iter_mut().enumerate().filter(|(index, _)| *index != self.active_index);
+            let Some((_, largest)) = inactive.max_by_key(|(_, c)| size(c)) else { return };
+            match largest.scrollback.len() {
+                0 => return,
+                1 => largest.clear(),
+                _ => largest.scrollback.trim_to(size(largest) / 2),
+            }
+            largest.push_notice(now, "older messages were dropped: the total scrollback is limited to 128 MiB");
+        }
+    }
+}

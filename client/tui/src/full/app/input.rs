@@ -1,0 +1,451 @@
+//! Handles key presses, pastes and mouse events.
+
+use crate::full::input::draft::MAX_DRAFT_BYTES;
+use crate::full::input::keys::{KeyContext, KeyAction};
+use crate::full::input::picker::Picker;
+use crate::full::model::scroll_position::ScrollPosition;
+use crate::full::text::sanitize::sanitize;
+use super::{App, Selection, Effect, Mode, DOUBLE_INTERRUPT_WINDOW_MS};
+use crossterm::event::{KeyCode, KeyEvent, KeyModifiers, MouseButton, MouseEvent, MouseEventKind};
+use ratatui::layout::Position;
+use ratatui_textarea::CursorMove;
+
+/// Rows scrolled per mouse wheel step, as in most terminals.
+const WHEEL_ROWS: isize = 3;
+
+impl App {
+    pub fn handle_key(&mut self, key: &KeyEvent) {
+        self.record_activity();
+        let action = self.keymap.find(self.key_context(), key);
+        if !matches!(action, Some(KeyAction::Interrupt | KeyAction::DeleteForward)) {
+            self.interrupted_at = None;
+        }
+        if let Mode::Password(_) = self.mode {
+            return self.handle_password_key(action, key);
+        }
+        if matches!(self.mode, Mode::Help(_) | Mode::Confirm(_)) {
+            return self.handle_popup_key(action, key);
+        }
+        match action {
+            Some(action) => self.perform(action, key),
+            None => self.handle_unbound_key(key),
+        }
+    }
+
+    fn key_context(&self) -> KeyContext {
+        match self.mode {
+            Mode::Typing | Mode::Help(_) | Mode::Confirm(_) | Mode::Password(_) => KeyContext::Typing,
+            Mode::Completion(_) | Mode::HistorySearch(_) | Mode::Switcher(_) => KeyContext::List,
+            Mode::Search(_) => KeyContext::Search,
+            Mode::Copy(_) => KeyContext::Copy,
+        }
+    }
+
+    /// Inserts the character of an unbound key into the focused input.
+    fn handle_unbound_key(&mut self, key: &KeyEvent) {
+        let KeyCode::Char(c) = key.code else { return };
+        if key.modifiers.intersects(KeyModifiers::CONTROL | KeyModifiers::ALT) {
+            return;
+        }
+        if let Mode::Completion(_) = self.mode {
+            self.close_completion(true);
+        }
+        match &mut self.mode {
+            Mode::Switcher(picker) | Mode::HistorySearch(picker) => picker.insert(c.encode_utf8(&mut [0; 4])),
+            Mode::Search(_) => self.edit_search(|text| text.push(c)),
+            Mode::Typing => self.insert(c.encode_utf8(&mut [0; 4])),
+            _ => {}
+        }
+    }
+
+    fn insert(&mut self, text: &str) {
+        if !self.active_mut().draft.insert(text) {
+            let message = format!("too long: {} bytes (the limit is {MAX_DRAFT_BYTES})", text.len());
+            self.flash(message);
+        }
+    }
+
+    /// Records user activity, which implies focus and clears the away status.
+    fn record_activity(&mut self) {
+        self.last_input_at = self.now;
+        if !self.focused {
+            self.set_focused(true);
+        }
+        if self.away.is_some() {
+            self.clear_away();
+        }
+    }
+
+    pub fn handle_paste(&mut self, text: &str) {
+        self.record_activity();
+        if let Mode::Completion(_) = self.mode {
+            self.close_completion(true);
+        }
+        let first_line = text.lines().next().unwrap_or_default().to_owned();
+        match &mut self.mode {
+            Mode::Switcher(picker) | Mode::HistorySearch(picker) => picker.insert(&first_line),
+            Mode::Search(_) => self.edit_search(|search| search.push_str(&first_line)),
+            Mode::Password(login) => login.password.push_str(&first_line),
+            Mode::Typing => self.insert(text),
+            _ => self.flash("cannot paste here; press Esc first"),
+        }
+    }
+
+    fn handle_password_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
+        let Mode::Password(login) = &mut self.mode else { return };
+        match (action, key.code) {
+            (Some(KeyAction::Interrupt), _) | (_, KeyCode::Esc) => self.mode = Mode::Typing,
+            (Some(KeyAction::Send), _) => {
+                let line = format!("/login {} {}", login.name, login.password);
+                self.mode = Mode::Typing;
+                self.send(line);
+            }
+            (Some(KeyAction::DeleteToStart), _) => login.password.clear(),
+            (_, KeyCode::Backspace) => drop(login.password.pop()),
+            (None, KeyCode::Char(c)) => login.password.push(c),
+            _ => {}
+        }
+    }
+
+    /// Handles a key while the help or a confirmation is open.
+    fn handle_popup_key(&mut self, action: Option<KeyAction>, key: &KeyEvent) {
+        match (&mut self.mode, action, key.code) {
+            (_, Some(KeyAction::Interrupt), _) | (_, _, KeyCode::Esc) => self.mode = Mode::Typing,
+            (Mode::Help(top), Some(KeyAction::Up | KeyAction::ScrollUp), _) => *top = top.saturating_sub(1),
+            (Mode::Help(top), Some(KeyAction::Down | KeyAction::ScrollDown), _) => *top += 1,
+            (Mode::Help(top), Some(KeyAction::PageUp), _) => *top = top.saturating_sub(10),
+            (Mode::Help(top), Some(KeyAction::PageDown), _) => *top += 10,
+            (Mode::Help(_), ..) => self.mode = Mode::Typing,
+            (Mode::Confirm(_), Some(KeyAction::Send), _) => self.send_confirmed(),
+            (Mode::Confirm(_), _, KeyCode::Char('y' | 'Y')) => self.send_confirmed(),
+            (Mode::Confirm(_), _, KeyCode::Char('n' | 'N')) => self.mode = Mode::Typing,
+            _ => {}
+        }
+    }
+
+    #[rustfmt::skip]
+    fn perform(&mut self, action: KeyAction, key: &KeyEvent) {
+        match action {
+            KeyAction::Help => self.mode = Mode::Help(0),
+            KeyAction::Switcher => self.open_switcher(),
+            KeyAction::Conversation(n) => self.activate(usize::from(n).saturating_sub(1)),
+            KeyAction::PreviousConversation => self.cycle_conversation(false),
+            KeyAction::NextConversation => self.cycle_conversation(true),
+            KeyAction::NextUnread => self.activate_next_unread(),
+            KeyAction::PageUp => self.scroll(self.page_rows()),
+            KeyAction::PageDown => self.scroll(-self.page_rows()),
+            KeyAction::ScrollUp => self.scroll(1),
+            KeyAction::ScrollDown => self.scroll(-1),
+            KeyAction::Oldest => self.scroll_to_oldest(),
+            KeyAction::Newest => self.active_mut().scroll_to_newest(),
+            KeyAction::People => self.show_members = !self.show_members,
+            KeyAction::Conversations => self.show_list = !self.show_list,
+            KeyAction::Search => self.start_search(),
+            KeyAction::CopyMode if matches!(self.mode, Mode::Copy(_)) => self.stop_copying(),
+            KeyAction::CopyMode => self.start_copying(),
+            KeyAction::Expand => self.toggle_expand_all(),
+            KeyAction::Mute => self.toggle_mute(""),
+            KeyAction::Redraw => self.emit(Effect::Redraw),
+            KeyAction::Suspend => self.emit(Effect::Suspend),
+            KeyAction::Interrupt => self.interrupt(),
+
+            KeyAction::Send => self.send_draft(),
+            KeyAction::NewLine => self.insert("\n"),
+            KeyAction::Complete => self.complete(),
+            KeyAction::CompleteBack => {
+                self.complete();
+                self.cycle_completion(false);
+            }
+            KeyAction::Up => self.move_or_recall(true),
+            KeyAction::Down => self.move_or_recall(false),
+            KeyAction::HistoryEarlier => self.recall(true),
+            KeyAction::HistoryLater => self.recall(false),
+            KeyAction::HistorySearch => self.open_history_search(),
+            KeyAction::Left => self.move_cursor(CursorMove::Back),
+            KeyAction::Right => self.move_cursor(CursorMove::Forward),
+            KeyAction::WordLeft => self.move_cursor(CursorMove::WordBack),
+            KeyAction::WordRight => self.move_cursor(CursorMove::WordForward),
+            KeyAction::LineStart => self.move_cursor(CursorMove::Head),
+            KeyAction::LineEnd => self.line_end(key),
+            KeyAction::DeleteBack => { self.active_mut().draft.editor_mut().delete_char(); }
+            // As in a shell, Ctrl-D on an empty line means end of input.
+            KeyAction::DeleteForward if self.active().draft.is_empty() && key.code != KeyCode::Delete => self.interrupt(),
+            KeyAction::DeleteForward => { self.active_mut().draft.editor_mut().delete_next_char(); }
+            KeyAction::DeleteWord => { self.active_mut().draft.editor_mut().delete_word(); }
+            KeyAction::DeleteToStart => { self.active_mut().draft.editor_mut().delete_line_by_head(); }
+            KeyAction::DeleteToEnd => { self.active_mut().draft.editor_mut().delete_line_by_end(); }
+            KeyAction::Undo => { self.active_mut().draft.editor_mut().undo(); }
+            KeyAction::Cancel => self.flash = None,
+
+            KeyAction::ListUp => self.list_step(false),
+            KeyAction::ListDown => self.list_step(true),
+            KeyAction::ListAccept => self.list_accept(key),
+            KeyAction::ListErase => self.list_erase(false),
+            KeyAction::ListEraseAll => self.list_erase(true),
+            KeyAction::ListClose => self.list_close(),
+
+            KeyAction::SearchOlder => self.find_next(true),
+            KeyAction::SearchNewer => self.find_next(false),
+            KeyAction::SearchErase => self.edit_search(|text| { text.pop(); }),
+            KeyAction::SearchEraseAll => self.edit_search(String::clear),
+            KeyAction::SearchClose => self.mode = Mode::Typing,
+
+            KeyAction::CopyUp => self.copy_step(false),
+            KeyAction::CopyDown => self.copy_step(true),
+            KeyAction::CopyTop => self.copy_jump(0),
+            KeyAction::CopyBottom => self.copy_jump(usize::MAX),
+            KeyAction::CopyMark => self.copy_mark(),
+            KeyAction::CopySelection => self.copy_selection(),
+            KeyAction::CopyExpand => self.copy_expand(),
+            KeyAction::CopyClose => self.stop_copying(),
+        }
+    }
+
+    /// Handles Ctrl-C: the first press closes the popup or clears the draft, and a second one
+    /// quits.
+    fn interrupt(&mut self) {
+        if self.interrupted_at.is_some_and(|at| self.now - at < DOUBLE_INTERRUPT_WINDOW_MS) {
+            return self.emit(Effect::Quit);
+        }
+        self.interrupted_at = Some(self.now);
+        match self.mode {
+            Mode::Typing => {
+                let line = self.active_mut().draft.take();
+                self.stash_in_history(&line);
+            }
+            Mode::Copy(_) => self.stop_copying(),
+            _ => self.list_close(),
+        }
+        self.mode = Mode::Typing;
+        let key = self.key_name(KeyAction::Interrupt);
+        self.flash(format!("press {key} again to quit"));
+    }
+
+    fn cycle_conversation(&mut self, next: bool) {
+        let count = self.conversations.len();
+        self.activate((self.active_index + if next { 1 } else { count - 1 }) % count);
+    }
+
+    /// Activates the next unread conversation, preferring those with mentions.
+    fn activate_next_unread(&mut self) {
+        let count = self.conversations.len();
+        let following = (1..count).map(|n| (self.active_index + n) % count);
+        let is_unread = |index: &usize| !self.conversations[*index].muted && self.conversations[*index].unread > 0;
+        let has_mention = |index: &usize| is_unread(index) && self.conversations[*index].mentions > 0;
+        match following.clone().find(has_mention).or_else(|| following.clone().find(is_unread)) {
+            Some(index) => self.activate(index),
+            None => self.flash("no unread messages"),
+        }
+    }
+
+    fn page_rows(&self) -> isize {
+        isize::try_from(self.last_frame.messages.height.saturating_sub(2)).unwrap_or(1).max(1)
+    }
+
+    /// Scrolls up by `up` rows, or down if negative.
+    pub(super) fn scroll(&mut self, up: isize) {
+        let (width, height) = (self.last_frame.messages.width, usize::from(self.last_frame.messages.height));
+        let active = self.active();
+        let options = self.layout_options(usize::from(width));
+        let position = active.scroll.scrolled(up, &active.scrollback, &options, height);
+        match position {
+            ScrollPosition::Newest => self.active_mut().scroll_to_newest(),
+            position => self.active_mut().scroll = position,
+        }
+    }
+
+    fn scroll_to_oldest(&mut self) {
+        let (width, height) = (self.last_frame.messages.width, usize::from(self.last_frame.messages.height));
+        let position = ScrollPosition::oldest(&self.active().scrollback, &self.layout_options(usize::from(width)), height);
+        self.active_mut().scroll = position;
+    }
+
+    fn line_end(&mut self, key: &KeyEvent) {
+        let has_unseen = !self.active().scroll.is_following() || self.active().skipped > 0;
+        if key.code == KeyCode::End && has_unseen {
+            self.active_mut().scroll_to_newest();
+        } else {
+            self.move_cursor(CursorMove::End);
+        }
+    }
+
+    fn move_cursor(&mut self, to: CursorMove) {
+        self.active_mut().draft.editor_mut().move_cursor(to);
+    }
+
+    fn move_or_recall(&mut self, up: bool) {
+        if self.active().draft.is_at_edge(up) {
+            self.recall(up);
+        } else {
+            self.move_cursor(if up { CursorMove::Up } else { CursorMove::Down });
+        }
+    }
+
+    fn recall(&mut self, older: bool) {
+        let history = std::mem::take(&mut self.input_history);
+        self.active_mut().draft.recall(older, &history);
+        self.input_history = history;
+    }
+
+    fn list_step(&mut self, down: bool) {
+        match &mut self.mode {
+            Mode::Completion(_) => self.cycle_completion(down),
+            Mode::Switcher(picker) | Mode::HistorySearch(picker) => {
+                if down {
+                    picker.down();
+                } else {
+                    picker.up();
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn list_accept(&mut self, key: &KeyEvent) {
+        match &self.mode {
+            // As in a shell, Tab cycles through the candidates and Enter accepts one.
+            Mode::Completion(_) if key.code == KeyCode::Tab => self.cycle_completion(true),
+            Mode::Completion(_) => self.close_completion(true),
+            _ => self.accept_picker(),
+        }
+    }
+
+    fn list_erase(&mut self, all: bool) {
+        match &mut self.mode {
+            Mode::Completion(_) => {
+                self.close_completion(true);
+                let area = self.active_mut().draft.editor_mut();
+                if all {
+                    area.delete_line_by_head();
+                } else {
+                    area.delete_char();
+                }
+            }
+            Mode::Switcher(picker) | Mode::HistorySearch(picker) => erase(picker, all),
+            _ => {}
+        }
+    }
+
+    fn list_close(&mut self) {
+        if let Mode::Completion(_) = self.mode {
+            self.close_completion(false);
+        }
+        self.mode = Mode::Typing;
+    }
+
+    /// Expands all entries, or folds them if any recent entry is expanded.
+    fn toggle_expand_all(&mut self) {
+        let expand = !self.active().scrollback.iter().rev().take(500).any(|entry| entry.expanded);
+        for entry in self.active_mut().scrollback.iter_mut() {
+            entry.expanded = expand;
+        }
+    }
+
+    fn start_copying(&mut self) {
+        let last_visible = self.last_frame.row_entries.iter().rev().find_map(|row| *row);
+        let newest = self.active().scrollback.last().map(|entry| entry.id);
+        let Some(cursor) = last_visible.or(newest) else { return self.flash("nothing to copy") };
+        self.mode = Mode::Copy(Selection { cursor, mark: None });
+        // Anchor the view so that new messages do not move it.
+        if let Some(id) = newest.filter(|_| self.active().scroll.is_following()) {
+            self.active_mut().scroll = ScrollPosition::Anchored { id, below: 0 };
+        }
+    }
+
+    fn stop_copying(&mut self) {
+        self.mode = Mode::Typing;
+    }
+
+    fn copy_step(&mut self, down: bool) {
+        let Mode::Copy(selection) = &self.mode else { return };
+        let index = self.active().scrollback.index_of(selection.cursor).unwrap_or(0);
+        self.copy_jump(if down { index + 1 } else { index.saturating_sub(1) });
+    }
+
+    fn copy_jump(&mut self, index: usize) {
+        let (width, height) = (self.last_frame.messages.width, usize::from(self.last_frame.messages.height));
+        let scrollback = &self.active().scrollback;
+        let last = scrollback.len().saturating_sub(1);
+        let Some(id) = scrollback.get(index.min(last)).map(|entry| entry.id) else { return };
+        let position = ScrollPosition::showing(id, scrollback, &self.layout_options(usize::from(width)), height);
+        let visible = self.last_frame.row_entries.contains(&Some(id));
+        if let Mode::Copy(selection) = &mut self.mode {
+            selection.cursor = id;
+        }
+        if !visible {
+            self.active_mut().scroll = position;
+        }
+    }
+
+    fn copy_mark(&mut self) {
+        if let Mode::Copy(selection) = &mut self.mode {
+            selection.mark = if selection.mark.is_some() { None } else { Some(selection.cursor) };
+        }
+    }
+
+    fn copy_expand(&mut self) {
+        let Mode::Copy(Selection { cursor, .. }) = self.mode else { return };
+        self.toggle_expanded(cursor);
+    }
+
+    fn toggle_expanded(&mut self, id: u64) {
+        if let Some(entry) = self.active_mut().scrollback.by_id_mut(id) {
+            entry.expanded = !entry.expanded;
+        }
+    }
+
+    /// Returns the scrollback indices selected in copy mode. `None` in other modes, or if an end of
+    /// the selection was evicted.
+    pub fn selected_range(&self) -> Option<std::ops::RangeInclusive<usize>> {
+        let Mode::Copy(Selection { cursor, mark }) = self.mode else { return None };
+        let index = |id| self.active().scrollback.index_of(id);
+        let (a, b) = (index(cursor)?, index(mark.unwrap_or(cursor))?);
+        Some(a.min(b)..=a.max(b))
+    }
+
+    fn copy_selection(&mut self) {
+        let Some(range) = self.selected_range() else {
+            self.stop_copying();
+            return self.flash("the selected messages are no longer in the scrollback");
+        };
+
+        let count = range.clone().count();
+        let entries = range.filter_map(|index| self.active().scrollback.get(index));
+        // Sanitize the text, because it may be pasted into a shell.
+        let lines: Vec<String> = entries.map(|entry| sanitize(&entry.plain_text()).into_owned()).collect();
+        self.emit(Effect::Copy(lines.join("\n")));
+        self.stop_copying();
+        self.flash(format!("copied {count} message{}", if count == 1 { "" } else { "s" }));
+    }
+
+    pub fn handle_mouse(&mut self, mouse: MouseEvent) {
+        self.record_activity();
+        let pointer = Position::new(mouse.column, mouse.row);
+        match mouse.kind {
+            MouseEventKind::ScrollUp => self.scroll(WHEEL_ROWS),
+            MouseEventKind::ScrollDown => self.scroll(-WHEEL_ROWS),
+            MouseEventKind::Down(MouseButton::Left) => {
+                let row = self.last_frame.list_rows.iter().find(|(area, _)| area.contains(pointer));
+                if let Some(&(_, index)) = row {
+                    return self.activate(index);
+                }
+                let messages = self.last_frame.messages;
+                if messages.contains(pointer) {
+                    let row = usize::from(pointer.y - messages.y);
+                    if let Some(Some(id)) = self.last_frame.row_entries.get(row).copied() {
+                        self.toggle_expanded(id);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+fn erase(picker: &mut Picker, all: bool) {
+    if all {
+        picker.clear();
+    } else {
+        picker.backspace();
+    }
+}

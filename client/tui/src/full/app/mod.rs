@@ -1,0 +1,373 @@
+//! The sans-I/O state machine of the full-screen interface.
+//!
+//! Its inputs are terminal events, hub events, query results and the current time. Its outputs are
+//! [`Effect`]s for the event loop to perform. All times are Unix milliseconds.
+
+mod incoming;
+mod queries;
+mod search;
+mod commands;
+mod conversations;
+mod input;
+#[cfg(test)]
+pub mod tests;
+
+use super::input::completion::CompletionMenu;
+use super::config::Config;
+use super::model::conversation::{Conversation, ConversationKind};
+use super::input::keys::{Keymap, KeyAction};
+use super::view::layout::{local_clock, LayoutOptions};
+use super::input::picker::Picker;
+use super::model::scroll_position::ScrollPosition;
+use super::config::theme::Theme;
+use crate::parser::Target;
+pub use queries::{QueryResult, NameCache, Query};
+pub use commands::LineResult;
+use ratatui::layout::Rect;
+
+/// Capacity of the input history.
+const MAX_HISTORY_LINES: usize = 1_000;
+/// How long a flash message stays in the status line.
+const FLASH_DURATION_MS: i64 = 4_000;
+/// A second Ctrl-C within this interval quits.
+const DOUBLE_INTERRUPT_WINDOW_MS: i64 = 2_000;
+
+/// A side effect for the event loop to perform.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Effect {
+    /// Executes an input line.
+    Execute {
+        line: String,
+        /// The recipient if the line is not a command.
+        target: Option<Target>,
+        /// The conversation in which the line was typed, and which displays the result.
+        source: ConversationKind,
+    },
+    /// Queues a background query.
+    Query(Query),
+    /// Discards all queued queries, because the connection was lost.
+    CancelQueries,
+    /// Rings the terminal bell.
+    Bell,
+    /// Copies text to the clipboard.
+    Copy(String),
+    /// Appends a line to the history file.
+    SaveHistory(String),
+    /// Enables or disables mouse capture.
+    CaptureMouse(bool),
+    /// Forces a full redraw.
+    Redraw,
+    /// Suspends the process, as Ctrl-Z does.
+    Suspend,
+    Quit,
+}
+
+/// The identity of this client on the hub.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Identity {
+    pub name: String,
+    /// The account, if logged in.
+    pub account: Option<String>,
+    /// The name of the connected server.
+    pub server: String,
+    /// The origin ID of that server's current incarnation.
+    pub origin: String,
+}
+
+/// Connection health, as displayed in the status line.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ConnectionStatus {
+    /// When the connection was lost, or `None` while connected.
+    pub lost_at: Option<i64>,
+    /// The most recent round-trip time.
+    pub latency_us: Option<u64>,
+    /// The names of the cluster's live servers.
+    pub live_servers: Vec<String>,
+    /// When the oldest unanswered ping was sent.
+    pub ping_pending_since: Option<i64>,
+}
+
+/// The input mode, which determines how keys are handled.
+#[derive(Debug)]
+pub enum Mode {
+    /// Editing the draft.
+    Typing,
+    /// The completion popup is open.
+    Completion(CompletionMenu),
+    /// Searching the input history.
+    HistorySearch(Picker),
+    /// The conversation switcher is open.
+    Switcher(Picker),
+    /// Searching the scrollback.
+    Search(SearchState),
+    /// Selecting messages to copy.
+    Copy(Selection),
+    /// The key help is open, scrolled down by this many rows.
+    Help(usize),
+    /// Awaiting confirmation before sending a multi-line message.
+    Confirm(SendConfirmation),
+    /// Reading a password without echo.
+    Password(PasswordPrompt),
+}
+
+/// A `/login` that is waiting for its password.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct PasswordPrompt {
+    /// The account name.
+    pub name: String,
+    /// The characters typed so far.
+    pub password: String,
+}
+
+/// The state of a scrollback search.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct SearchState {
+    pub text: String,
+    /// The entry ID of the current match.
+    pub match_id: Option<u64>,
+    /// Whether the last search step found no further match.
+    pub exhausted: bool,
+    /// The scroll position before the search, restored when the text is cleared.
+    pub saved_scroll: ScrollPosition,
+}
+
+/// The range of entries selected in copy mode.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Selection {
+    /// The ID of the entry under the cursor.
+    pub cursor: u64,
+    /// The ID of the entry at the other end of the range, if marked.
+    pub mark: Option<u64>,
+}
+
+/// A multi-line message that is awaiting confirmation.
+#[derive(Debug, Clone, PartialEq)]
+pub struct SendConfirmation {
+    pub text: String,
+    pub line_count: usize,
+}
+
+/// The geometry of the last frame, used for scrolling and mouse hit-testing.
+#[derive(Debug, Clone, Default)]
+pub struct FrameLayout {
+    /// The area of the message pane.
+    pub messages: Rect,
+    /// The ID of the entry displayed in each row of the message pane.
+    pub row_entries: Vec<Option<u64>>,
+    /// The area and conversation index of each row in the conversation list.
+    pub list_rows: Vec<(Rect, usize)>,
+}
+
+/// The complete state of the full-screen interface.
+pub struct App {
+    pub config: Config,
+    pub theme: Theme,
+    pub keymap: Keymap,
+    pub identity: Identity,
+    /// The origin ID of the previously connected server.
+    previous_origin: String,
+    pub connection: ConnectionStatus,
+    /// All conversations in list order. Index 0 is always the hub conversation.
+    pub conversations: Vec<Conversation>,
+    /// The index of the displayed conversation.
+    pub active_index: usize,
+    pub mode: Mode,
+    /// Whether the conversation list is enabled.
+    pub show_list: bool,
+    /// Whether the member list is enabled.
+    pub show_members: bool,
+    /// The input history, oldest first.
+    pub input_history: Vec<String>,
+    pub name_cache: NameCache,
+    /// A transient status line message and its expiry time.
+    pub flash: Option<(String, i64)>,
+    pub away: Option<Away>,
+    pub last_frame: FrameLayout,
+    /// Whether the connection is permanently closed.
+    pub closed: bool,
+    /// When the exclusive command in flight was started.
+    pub sending_since: Option<i64>,
+    /// Converts a timestamp to local time. Replaced in tests.
+    pub clock: fn(i64) -> chrono::NaiveDateTime,
+    now: i64,
+    last_input_at: i64,
+    interrupted_at: Option<i64>,
+    last_bell_at: i64,
+    /// The index of the conversation that received the last channel message; a lookup cache.
+    last_channel_index: usize,
+    focused: bool,
+    mouse_released: bool,
+    poll_times: queries::PollTimes,
+    effects: Vec<Effect>,
+}
+
+/// The user's away status.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Away {
+    /// The away message, which is published as the user's welcome text.
+    pub text: String,
+    /// The welcome text to restore on return. `None` until the hub has replied.
+    pub previous_welcome: Option<String>,
+}
+
+impl App {
+    pub fn new(config: Config, theme: Theme, identity: Identity, now: i64) -> Self {
+        let hub = Conversation::new(ConversationKind::Hub, config.scrollback);
+        let live_servers = vec![identity.server.clone()];
+        App {
+            keymap: config.keys.clone(),
+            show_list: config.conversations,
+            show_members: config.people,
+            config,
+            theme,
+            identity,
+            previous_origin: String::new(),
+            connection: ConnectionStatus { lost_at: None, latency_us: None, live_servers, ping_pending_since: None },
+            conversations: vec![hub],
+            active_index: 0,
+            mode: Mode::Typing,
+            input_history: Vec::new(),
+            name_cache: NameCache::default(),
+            flash: None,
+            away: None,
+            last_frame: FrameLayout::default(),
+            closed: false,
+            sending_since: None,
+            clock: local_clock,
+            now,
+            last_input_at: now,
+            interrupted_at: None,
+            last_bell_at: 0,
+            last_channel_index: 0,
+            focused: true,
+            mouse_released: false,
+            poll_times: queries::PollTimes::default(),
+            effects: Vec::new(),
+        }
+    }
+
+    /// Switches to the conversation that a command selected or created, unless the user has since
+    /// left `source` or started typing.
+    pub fn switch_after_command(&mut self, source: &ConversationKind, target: Option<&Target>, created: Option<usize>) {
+        if self.active().kind != *source || !self.active().draft.is_empty() {
+            if let Some(index) = created {
+                self.flash(format!("joined {}", self.conversations[index].name()));
+            }
+            return;
+        }
+        match (target, created) {
+            (Some(Target::User(_)), None) | (None, None) => {}
+            (Some(target @ Target::Channel(_)), _) => self.activate_target(target),
+            (_, Some(index)) => self.activate(index),
+        }
+    }
+
+    /// Returns and clears the pending effects.
+    pub fn take_effects(&mut self) -> Vec<Effect> {
+        // Release the mouse during copy mode. Deriving this from the mode covers every way of
+        // entering or leaving it.
+        let copying = matches!(self.mode, Mode::Copy(_));
+        if std::mem::replace(&mut self.mouse_released, copying) != copying {
+            self.effects.push(Effect::CaptureMouse(!copying));
+        }
+        std::mem::take(&mut self.effects)
+    }
+
+    fn emit(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    /// Sets the current time in Unix milliseconds.
+    pub fn set_now(&mut self, now: i64) {
+        self.now = now;
+    }
+
+    pub fn now(&self) -> i64 {
+        self.now
+    }
+
+    /// Returns the displayed conversation.
+    pub fn active(&self) -> &Conversation {
+        &self.conversations[self.active_index]
+    }
+
+    pub fn active_mut(&mut self) -> &mut Conversation {
+        &mut self.conversations[self.active_index]
+    }
+
+    /// Returns the layout options for a message pane of `width` columns.
+    pub fn layout_options(&self, width: usize) -> LayoutOptions<'_> {
+        let search = match &self.mode {
+            Mode::Search(search) => Some(search.text.as_str()),
+            _ => None,
+        };
+        LayoutOptions {
+            width: width.max(1),
+            theme: &self.theme,
+            time_format: &self.config.time,
+            clock: self.clock,
+            search,
+            expand_key: self.key_name(KeyAction::Expand),
+        }
+    }
+
+    /// Returns the display name of the first key bound to `action`.
+    pub fn key_name(&self, action: KeyAction) -> String {
+        self.keymap.keys_for(action).into_iter().next().unwrap_or_else(|| "(unbound)".to_owned())
+    }
+
+    /// Shows a transient message in the status line.
+    pub fn flash(&mut self, text: impl Into<String>) {
+        self.flash = Some((text.into(), self.now + FLASH_DURATION_MS));
+    }
+
+    /// Switches to the conversation at `index`, if it exists.
+    pub fn activate(&mut self, index: usize) {
+        if index >= self.conversations.len() || index == self.active_index {
+            return;
+        }
+        self.active_mut().deactivate();
+        self.active_index = index;
+        self.mode = Mode::Typing;
+        self.active_mut().mark_read();
+    }
+
+    /// Adds the startup notice to the hub conversation.
+    pub fn greet(&mut self, version: &str) {
+        let server = &self.identity.server;
+        let help_key = self.key_name(KeyAction::Help);
+        let quit_key = self.key_name(KeyAction::Interrupt);
+        let text =
+            format!("{server} {version}; /help lists the commands, {help_key} shows the keys, {quit_key} twice quits");
+        self.conversations[0].push_notice(self.now, text);
+    }
+
+    /// Activates the first existing conversation among `labels`. Anything typed during startup
+    /// moves with it, because the hub conversation cannot send messages.
+    pub fn activate_initial(&mut self, labels: &[String]) {
+        let index_of = |label: &String| self.conversations.iter().position(|c| c.label() == *label);
+        let Some(index) = labels.iter().find_map(index_of).filter(|index| *index != self.active_index) else {
+            return;
+        };
+        let draft = self.active_mut().draft.take();
+        self.activate(index);
+        self.active_mut().draft.set(&draft);
+    }
+
+    /// Returns the window title, prefixed with the number of unread mentions.
+    pub fn title(&self) -> String {
+        let mentions: u64 = self.conversations.iter().filter(|c| !c.muted).map(|c| c.mentions).sum();
+        match mentions {
+            0 => format!("{} · hubbub", self.active().name()),
+            n => format!("({n}) {} · hubbub", self.active().name()),
+        }
+    }
+
+    /// Rings the bell, at most once per second.
+    fn ring_bell(&mut self) {
+        if self.now - self.last_bell_at >= 1_000 {
+            self.last_bell_at = self.now;
+            self.emit(Effect::Bell);
+        }
+    }
+}

@@ -1,0 +1,294 @@
+//! Background queries for latency, servers, channel members, topics, history and completion names,
+//! and the away status.
+
+use crate::full::input::completion::ArgType;
+use crate::full::model::conversation::{ConversationKind, Member};
+use crate::full::model::entry::{parse_timestamp, EntryKind};
+use super::{App, Away};
+use hubbub_client::reply::TopicReply;
+use hubbub_client::Message;
+
+/// Polling interval for the round-trip time and the server list.
+const STATUS_POLL_INTERVAL_MS: i64 = 5_000;
+/// Polling interval for the members of the active channel. Large channels are polled a tenth as
+/// often, because the reply lists every member.
+const MEMBERS_POLL_INTERVAL_MS: i64 = 5_000;
+/// Polling interval for the topic of the active channel. The hub does not announce topic changes.
+const TOPIC_POLL_INTERVAL_MS: i64 = 5_000;
+/// Number of members at which a channel counts as large.
+const LARGE_CHANNEL_MEMBERS: usize = 500;
+/// Time after which a cached name list is fetched again.
+const NAME_CACHE_TTL_MS: i64 = 3_000;
+/// Maximum length of each cached name list.
+const MAX_CACHED_NAMES: usize = 10_000;
+
+/// A request that the interface sends to the hub in the background.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Query {
+    /// Measures the round-trip time.
+    Ping,
+    /// Lists the live servers.
+    Servers,
+    /// Finds the server that a user is connected to.
+    UserServer(String),
+    /// Lists the members of a channel.
+    Members(String),
+    /// Fetches the topic of a channel.
+    Topic(String),
+    /// Fetches the recent messages of a channel.
+    History(String),
+    /// Lists all channels.
+    Channels,
+    /// Lists all connected clients.
+    Clients,
+    /// Lists all services.
+    Services,
+    /// Replaces the user's welcome text with an away message, and returns the previous text.
+    SetAway(String),
+    /// Sets the user's welcome text.
+    SetWelcome(String),
+}
+
+impl Query {
+    /// Returns `true` for the queries issued once per joined channel, which can be numerous.
+    pub fn is_low_priority(&self) -> bool {
+        matches!(self, Query::History(_) | Query::Topic(_))
+    }
+}
+
+/// The result of a [`Query`].
+#[derive(Debug)]
+#[allow(missing_docs)] // the variants mirror those of `Query`
+pub enum QueryResult {
+    Ping(u64),
+    Servers(Vec<String>),
+    UserServer(String, Option<String>),
+    Members(String, Vec<Member>),
+    Topic(String, TopicReply),
+    History(String, Vec<Message>),
+    HistoryUnavailable(String),
+    Channels(Vec<String>),
+    Clients(Vec<String>),
+    Services(Vec<String>),
+    AwaySet {
+        text: String,
+        previous_welcome: String,
+    },
+    /// The query failed, or succeeded without returning data.
+    NoData(Query),
+}
+
+/// Names fetched from the hub for completion.
+#[derive(Debug, Default)]
+pub struct NameCache {
+    pub channels: Vec<String>,
+    pub users: Vec<String>,
+    pub services: Vec<String>,
+    /// The line and cursor offset of a completion that is waiting for names.
+    pub(super) pending: Option<(String, usize)>,
+    /// When the channel, user and service lists were last requested.
+    requested_at: [i64; 3],
+    /// Whether each of those three requests is in flight.
+    in_flight: [bool; 3],
+}
+
+/// When the periodic queries were last issued.
+#[derive(Debug, Default)]
+pub struct PollTimes {
+    ping: i64,
+    pub(super) servers: i64,
+}
+
+impl App {
+    pub(super) fn send_query(&mut self, query: Query) {
+        self.emit(super::Effect::Query(query));
+    }
+
+    /// Requests the topic and recent history of a channel.
+    pub(super) fn load_channel(&mut self, channel: &str) {
+        self.send_query(Query::Topic(channel.to_owned()));
+        if self.config.history > 0 {
+            self.send_query(Query::History(channel.to_owned()));
+        }
+    }
+
+    /// Expires timers and issues the periodic queries that are due. Call this several times per
+    /// second.
+    pub fn tick(&mut self) {
+        let now = self.now;
+        self.flash.take_if(|(_, until)| *until < now);
+        self.enforce_memory_limit();
+
+        if let Some(idle) = self.config.away_after {
+            let idle = i64::try_from(idle.as_millis()).unwrap_or(i64::MAX);
+            if self.away.is_none() && now - self.last_input_at >= idle && self.connection.lost_at.is_none() {
+                let since = (self.clock)(self.last_input_at).format("%H:%M");
+                self.set_away(format!("away since {since}"));
+            }
+        }
+
+        if self.connection.lost_at.is_some() {
+            return;
+        }
+
+        if now - self.poll_times.ping >= STATUS_POLL_INTERVAL_MS {
+            self.poll_times.ping = now;
+            self.connection.ping_pending_since = self.connection.ping_pending_since.or(Some(now));
+            self.send_query(Query::Ping);
+        }
+        if now - self.poll_times.servers >= STATUS_POLL_INTERVAL_MS {
+            self.poll_times.servers = now;
+            self.send_query(Query::Servers);
+        }
+
+        let active = self.active();
+        let interval = if active.members.len() < LARGE_CHANNEL_MEMBERS { MEMBERS_POLL_INTERVAL_MS } else { 10 * MEMBERS_POLL_INTERVAL_MS };
+        let due = now - active.members_polled_at >= interval && self.show_members && self.away.is_none();
+        if let Some(channel) = active.channel().filter(|_| due) {
+            self.active_mut().members_polled_at = now;
+            self.send_query(Query::Members(channel));
+        }
+
+        let due = now - self.active().topic_polled_at >= TOPIC_POLL_INTERVAL_MS && self.away.is_none();
+        if let Some(channel) = self.active().channel().filter(|_| due) {
+            self.active_mut().topic_polled_at = now;
+            self.send_query(Query::Topic(channel));
+        }
+    }
+
+    /// Marks all topics as stale.
+    pub(super) fn invalidate_topics(&mut self) {
+        for conversation in &mut self.conversations {
+            conversation.topic_polled_at = 0;
+        }
+    }
+
+    /// Applies the result of a background query.
+    pub fn handle_query_result(&mut self, result: QueryResult) {
+        let slot = match result {
+            QueryResult::Channels(_) | QueryResult::NoData(Query::Channels) => Some(0),
+            QueryResult::Clients(_) | QueryResult::NoData(Query::Clients) => Some(1),
+            QueryResult::Services(_) | QueryResult::NoData(Query::Services) => Some(2),
+            _ => None,
+        };
+        if let Some(slot) = slot {
+            self.name_cache.in_flight[slot] = false;
+        }
+
+        match result {
+            QueryResult::Ping(micros) => {
+                self.connection.latency_us = Some(micros);
+                self.connection.ping_pending_since = None;
+            }
+            QueryResult::Servers(servers) => self.connection.live_servers = servers,
+            QueryResult::UserServer(name, server) => self.set_user_server(&name, server),
+            QueryResult::Members(channel, mut members) => {
+                members.sort();
+                // A user can have several connections.
+                members.dedup();
+                self.update_channel(&channel, |conversation| conversation.members = members);
+            }
+            QueryResult::Topic(channel, topic) => {
+                self.update_channel(&channel, |conversation| conversation.topic = topic.topic);
+            }
+            QueryResult::History(channel, messages) => self.merge_history(&channel, messages),
+            QueryResult::HistoryUnavailable(channel) => {
+                let (now, text) = (self.now, "history unavailable: database error");
+                self.update_channel(&channel, |conversation| conversation.push_gap(now, text.to_owned()));
+            }
+            QueryResult::Channels(names) => self.name_cache.channels = truncate_names(names),
+            QueryResult::Clients(names) => self.name_cache.users = truncate_names(names),
+            QueryResult::Services(names) => self.name_cache.services = truncate_names(names),
+            QueryResult::AwaySet { text, previous_welcome } => {
+                // If the user has already returned, restore the welcome text immediately.
+                match &mut self.away {
+                    Some(away) => *away = Away { text, previous_welcome: Some(previous_welcome) },
+                    None => self.send_query(Query::SetWelcome(previous_welcome)),
+                }
+            }
+            QueryResult::NoData(_) => {}
+        }
+
+        if slot.is_some() {
+            self.refresh_completion();
+        }
+    }
+
+    /// Records the server of a direct conversation's user, unless it is already set. The same name
+    /// on another server is a different user.
+    fn set_user_server(&mut self, name: &str, server: Option<String>) {
+        let Some(index) = self.find_direct(name) else { return };
+        let (now, conversation) = (self.now, &mut self.conversations[index]);
+        match server {
+            Some(server) if conversation.server.is_none() => conversation.server = Some(server),
+            None if conversation.server.is_none() => {
+                conversation.push_notice(now, format!("{name} is not connected"));
+            }
+            _ => {}
+        }
+    }
+
+    fn update_channel(&mut self, channel: &str, update: impl FnOnce(&mut super::Conversation)) {
+        let is_channel = |c: &super::Conversation| c.name() == channel && matches!(c.kind, ConversationKind::Channel(_));
+        if let Some(index) = self.conversations.iter().position(is_channel) {
+            update(&mut self.conversations[index]);
+        }
+    }
+
+    fn merge_history(&mut self, channel: &str, messages: Vec<Message>) {
+        let to_entry = |message: Message| (parse_timestamp(&message.at), EntryKind::Message(self.prepare_message(message)));
+        let entries: Vec<(i64, EntryKind)> = messages.into_iter().map(to_entry).collect();
+        self.update_channel(channel, |conversation| {
+            conversation.scrollback.merge_history(entries);
+        });
+    }
+
+    /// Requests the names that complete `arg_type`, unless the cached list is still fresh.
+    pub(super) fn fetch_names(&mut self, arg_type: ArgType) {
+        let (slot, query) = match arg_type {
+            ArgType::Channel => (0, Query::Channels),
+            ArgType::User => (1, Query::Clients),
+            ArgType::Service => (2, Query::Services),
+            _ => return,
+        };
+        if self.now - self.name_cache.requested_at[slot] >= NAME_CACHE_TTL_MS && self.connection.lost_at.is_none() {
+            self.name_cache.requested_at[slot] = self.now;
+            self.name_cache.in_flight[slot] = true;
+            self.send_query(query);
+        }
+    }
+
+    /// Returns `true` if a request for completion names is in flight.
+    pub(super) fn is_fetching_names(&self) -> bool {
+        self.name_cache.in_flight.contains(&true)
+    }
+
+    /// Cancels all queries after the connection was lost.
+    pub(super) fn cancel_queries(&mut self) {
+        self.connection.ping_pending_since = None;
+        self.name_cache.in_flight = [false; 3];
+        self.emit(super::Effect::CancelQueries);
+    }
+
+    /// Marks the user as away. Other users see `text` in `/whois` and when they send a direct
+    /// message.
+    pub(super) fn set_away(&mut self, text: String) {
+        if self.away.is_none() {
+            self.away = Some(Away { text: text.clone(), previous_welcome: None });
+            self.send_query(Query::SetAway(text));
+        }
+    }
+
+    /// Clears the away status and restores the welcome text.
+    pub(super) fn clear_away(&mut self) {
+        // If the previous text is not known yet, `handle_query_result` restores it later.
+        if let Some(previous_welcome) = self.away.take().and_then(|away| away.previous_welcome) {
+            self.send_query(Query::SetWelcome(previous_welcome));
+        }
+    }
+}
+
+fn truncate_names(mut names: Vec<String>) -> Vec<String> {
+    names.truncate(MAX_CACHED_NAMES);
+    names
+}

@@ -1,0 +1,207 @@
+//! Tab completion, the conversation switcher, history search and scrollback search.
+
+use crate::full::input::completion::{complete, arg_type_at_cursor, CompletionMenu, CompletionSources, CommandInfo};
+use crate::full::model::conversation::ConversationKind;
+use crate::full::model::entry::EntryKind;
+use crate::full::text::mention::find_ignore_case;
+use crate::full::input::picker::Picker;
+use crate::full::model::scroll_position::ScrollPosition;
+use super::{App, Mode};
+
+impl App {
+    /// Completes the word at the cursor, opening the popup if there are several candidates.
+    pub(super) fn complete(&mut self) {
+        let commands = CommandInfo::all();
+        let (line, cursor) = self.active().draft.cursor_line();
+        let (line, cursor) = (line.to_owned(), cursor);
+        self.fetch_names(arg_type_at_cursor(&line, cursor, &commands));
+        let menu = self.build_menu(&line, cursor, &commands);
+        self.name_cache.pending = Some((line, cursor)).filter(|_| menu.is_none() && self.is_fetching_names());
+        if let Some(mut menu) = menu {
+            menu.next();
+            let (text, cursor) = menu.apply();
+            self.active_mut().draft.set_cursor_line(&text, cursor);
+            // Accept a single candidate without a popup, unless more names may still arrive.
+            if menu.candidates().len() > 1 || self.is_fetching_names() {
+                self.mode = Mode::Completion(menu);
+            }
+        }
+    }
+
+    fn build_menu(&self, line: &str, cursor: usize, commands: &[CommandInfo]) -> Option<CompletionMenu> {
+        let (channels, users) = (self.channel_names(), self.user_names());
+        let sources =
+            CompletionSources { commands, channels: &channels, users: &users, services: &self.name_cache.services };
+        complete(line, cursor, &sources).map(|completion| CompletionMenu::new(line, cursor, completion))
+    }
+
+    /// Recomputes the completion after new names have arrived.
+    pub(super) fn refresh_completion(&mut self) {
+        let Mode::Completion(menu) = &self.mode else {
+            // Retry a Tab press that found no candidates, if the line has not changed since.
+            let pending = self.name_cache.pending.take();
+            let (line, cursor) = self.active().draft.cursor_line();
+            if matches!(self.mode, Mode::Typing) && pending.is_some_and(|p| (p.0.as_str(), p.1) == (line, cursor))
+            {
+                self.complete();
+            }
+            return;
+        };
+
+        let selected = menu.selected().cloned();
+        let (line, cursor) = menu.clone().revert();
+        let Some(mut menu) = self.build_menu(&line, cursor, &CommandInfo::all()) else { return };
+        for _ in 0..menu.candidates().len() {
+            menu.next();
+            if selected.as_ref().is_none_or(|selected| menu.selected().is_some_and(|c| c.text == selected.text)) {
+                break;
+            }
+        }
+        self.mode = Mode::Completion(menu);
+    }
+
+    /// Selects the next or previous candidate and inserts it into the draft.
+    pub(super) fn cycle_completion(&mut self, forward: bool) {
+        if let Mode::Completion(menu) = &mut self.mode {
+            if forward {
+                menu.next();
+            } else {
+                menu.previous();
+            }
+            let (text, cursor) = menu.apply();
+            self.active_mut().draft.set_cursor_line(&text, cursor);
+        }
+    }
+
+    /// Closes the popup, restoring the original text unless `accept` is set.
+    pub(super) fn close_completion(&mut self, accept: bool) {
+        if let Mode::Completion(mut menu) = std::mem::replace(&mut self.mode, Mode::Typing) {
+            if !accept {
+                let (line, cursor) = menu.revert();
+                self.active_mut().draft.set_cursor_line(&line, cursor);
+            }
+        }
+    }
+
+    /// Returns channel names for completion: the active channel, joined channels, then all others.
+    fn channel_names(&self) -> Vec<String> {
+        let active = self.active().channel();
+        let joined = self.conversations.iter().filter(|c| matches!(c.kind, ConversationKind::Channel(_)));
+        let joined = joined.map(|c| c.name().to_owned());
+        unique(active.into_iter().chain(joined).chain(self.name_cache.channels.iter().cloned()))
+    }
+
+    /// Returns user names for completion: recent senders, direct conversations, channel members,
+    /// then all connected clients.
+    fn user_names(&self) -> Vec<String> {
+        let active = self.active();
+        let senders = active.scrollback.iter().rev().take(500).filter_map(|entry| match &entry.kind {
+            EntryKind::Message(message) if !message.own => Some(message.from.to_string()),
+            _ => None,
+        });
+        let members = active.members.iter().map(|member| member.name.clone());
+        let direct = self.conversations.iter().filter_map(|c| c.kind.user()).map(str::to_owned);
+        let connected = self.name_cache.users.iter().cloned();
+        let names = senders.chain(direct).chain(members).chain(connected).filter(|name| *name != self.identity.name);
+        unique(names)
+    }
+
+    /// Opens the switcher, listing conversations with mentions and unread messages first.
+    pub(super) fn open_switcher(&mut self) {
+        self.mode = Mode::Switcher(Picker::new(self.switcher_names()));
+    }
+
+    /// Updates the switcher's items if it is open.
+    pub(super) fn refresh_switcher(&mut self) {
+        let names = self.switcher_names();
+        if let Mode::Switcher(picker) = &mut self.mode {
+            picker.set_items(names);
+        }
+    }
+
+    fn switcher_names(&self) -> Vec<String> {
+        let mut order: Vec<usize> = (0..self.conversations.len()).filter(|i| *i != self.active_index).collect();
+        order.sort_by_key(|&index| {
+            let c = &self.conversations[index];
+            (std::cmp::Reverse((c.mentions > 0, c.unread > 0)), index)
+        });
+        order.push(self.active_index);
+        order.iter().map(|&index| self.conversations[index].label()).collect()
+    }
+
+    /// Opens the fuzzy search over the input history.
+    pub(super) fn open_history_search(&mut self) {
+        let lines = unique(self.input_history.iter().rev().cloned());
+        self.mode = Mode::HistorySearch(Picker::new(lines));
+    }
+
+    /// Accepts the selected item of the switcher or history search.
+    pub(super) fn accept_picker(&mut self) {
+        match std::mem::replace(&mut self.mode, Mode::Typing) {
+            Mode::Switcher(picker) => {
+                if let Some(label) = picker.selected_item() {
+                    let index = self.conversations.iter().position(|c| c.label() == label);
+                    self.activate(index.unwrap_or(self.active_index));
+                }
+            }
+            Mode::HistorySearch(picker) => {
+                if let Some(line) = picker.selected_item() {
+                    let (line, draft) = (line.to_owned(), self.active().draft.text());
+                    self.stash_in_history(&draft);
+                    self.active_mut().draft.set(&line);
+                }
+            }
+            other => self.mode = other,
+        }
+    }
+
+    /// Moves to the next older or newer match and scrolls it into view.
+    pub(super) fn find_next(&mut self, older: bool) {
+        let (height, width) = (usize::from(self.last_frame.messages.height), self.last_frame.messages.width);
+        let Mode::Search(search) = &self.mode else { return };
+        let (text, match_id) = (search.text.clone(), search.match_id);
+        if text.is_empty() {
+            return;
+        }
+
+        let scrollback = &self.active().scrollback;
+        let from = match_id.and_then(|id| scrollback.index_of(id));
+        let is_hit = |index: &usize| {
+            scrollback.get(*index).is_some_and(|entry| find_ignore_case(&entry.plain_text(), &text, 0).is_some())
+        };
+        let hit = match (older, from) {
+            (true, from) => (0..from.unwrap_or(scrollback.len())).rev().find(is_hit),
+            (false, Some(from)) => (from + 1..scrollback.len()).find(is_hit),
+            (false, None) => None,
+        };
+        let id = hit.and_then(|index| scrollback.get(index)).map(|entry| entry.id);
+
+        if let Mode::Search(search) = &mut self.mode {
+            search.exhausted = id.is_none();
+            search.match_id = id.or(search.match_id);
+        }
+        if let Some(id) = id {
+            let options = self.layout_options(usize::from(width));
+            let position = ScrollPosition::showing(id, &self.active().scrollback, &options, height);
+            self.active_mut().scroll = position;
+        }
+    }
+
+    /// Edits the search text and restarts the search from the newest entry.
+    pub(super) fn edit_search(&mut self, edit: impl FnOnce(&mut String)) {
+        let Mode::Search(search) = &mut self.mode else { return };
+        edit(&mut search.text);
+        search.match_id = None;
+        search.exhausted = false;
+        let saved_scroll = search.saved_scroll;
+        if search.text.is_empty() {
+            self.active_mut().scroll = saved_scroll;
+        }
+        self.find_next(true);
+    }
+}
+
+fn unique(names: impl Iterator<Item = String>) -> Vec<String> {
+    let mut seen = std::collections::HashSet::new();
+    names.filter(|name| seen.insert(name.clone())).collect()
+}

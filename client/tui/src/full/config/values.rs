@@ -1,0 +1,219 @@
+//! Parsers for the individual configuration values. The caller adds the key and position to their
+//! errors.
+
+use super::{ConfigError, Value};
+use crate::full::input::keys::Keymap;
+use chrono::format::{Item, StrftimeItems};
+use chrono::NaiveDate;
+use hubbub_shared::duration;
+use hubbub_shared::encoding::escape::needs_escape;
+use hubbub_shared::names::{closest_match, quote, ClientName, Pattern};
+use std::collections::BTreeMap;
+use std::fmt::Write;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+use toml::de::DeValue;
+use toml::Spanned;
+use unicode_width::UnicodeWidthStr;
+
+/// Maximum width of a formatted timestamp: about a third of a narrow terminal.
+const MAX_TIME_COLUMNS: usize = 12;
+/// Maximum size of the timestamp format string.
+const MAX_TIME_FORMAT_BYTES: usize = 64;
+/// Maximum number of highlight words, because every message is searched for each of them.
+const MAX_WORDS: usize = 100;
+/// Maximum length of a highlight word.
+const MAX_WORD_CHARS: usize = 100;
+/// Maximum number of channels in `join`.
+const MAX_JOIN: usize = 1000;
+/// The valid range of `away-after`.
+const AWAY_AFTER_RANGE: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::from_secs(7 * 86_400);
+
+/// Describes a value in an error message.
+fn describe(value: Value<'_>) -> String {
+    match value.get_ref() {
+        DeValue::String(text) => quote(text),
+        DeValue::Integer(number) => number.to_string(),
+        DeValue::Float(number) => number.to_string(),
+        DeValue::Boolean(flag) => flag.to_string(),
+        DeValue::Datetime(_) => "a date".to_owned(),
+        DeValue::Array(_) => "a list".to_owned(),
+        DeValue::Table(_) => "a table".to_owned(),
+    }
+}
+
+/// Returns an "expected …, found …" error for `value`.
+fn mismatch(value: Value<'_>, expected: impl AsRef<str>) -> ConfigError {
+    ConfigError::new(value.span(), format!("expected {}, found {}", expected.as_ref(), describe(value)))
+}
+
+fn string<'a>(value: &'a Spanned<DeValue<'_>>, expected: &str) -> Result<&'a str, ConfigError> {
+    value.get_ref().as_str().ok_or_else(|| mismatch(value, expected))
+}
+
+pub fn boolean(value: Value<'_>) -> Result<bool, ConfigError> {
+    value.get_ref().as_bool().ok_or_else(|| mismatch(value, "true or false"))
+}
+
+/// Parses an integer within `bounds`.
+pub fn integer<T>(value: Value<'_>, bounds: RangeInclusive<T>) -> Result<T, ConfigError>
+where
+    T: TryFrom<i64> + PartialOrd + std::fmt::Display,
+{
+    let number = match value.get_ref() {
+        DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix()).ok(),
+        _ => None,
+    };
+    let number = number.and_then(|number| T::try_from(number).ok()).filter(|number| bounds.contains(number));
+    number.ok_or_else(|| mismatch(value, format!("an integer from {} to {}", bounds.start(), bounds.end())))
+}
+
+/// Parses one of the keywords in `words`, ignoring ASCII case.
+pub fn one_of<T: Copy>(value: Value<'_>, words: &[(&'static str, T)]) -> Result<T, ConfigError> {
+    let all = words.iter().map(|(word, _)| *word).collect::<Vec<_>>().join(", ");
+    let given = string(value, &format!("one of {all}"))?;
+    let word = words.iter().find(|(word, _)| word.eq_ignore_ascii_case(given));
+    word.map(|(_, value)| *value).ok_or_else(|| {
+        let mut error = mismatch(value, format!("one of {all}"));
+        if let Some(suggestion) = closest_match(given, words.iter().map(|(word, _)| *word)) {
+            error.message += &format!("; did you mean {suggestion}?");
+        }
+        error
+    })
+}
+
+/// Parses a client name.
+pub fn name(value: Value<'_>) -> Result<Option<String>, ConfigError> {
+    let name = string(value, "a quoted name")?;
+    let name = ClientName::parse(name).map_err(|error| ConfigError::new(value.span(), error.message))?;
+    Ok(Some(name.to_string()))
+}
+
+/// Parses a list of up to `max_len` strings, converting each with `check`.
+fn list<T>(
+    value: Value<'_>,
+    max_len: usize,
+    expected: &str,
+    check: impl Fn(&str) -> Result<T, String>,
+) -> Result<Vec<T>, ConfigError> {
+    let items = value.get_ref().as_array().ok_or_else(|| mismatch(value, expected))?;
+    if items.len() > max_len {
+        return Err(ConfigError::new(value.span(), format!("too many items: {} (the limit is {max_len})", items.len())));
+    }
+    let item = |item: &Spanned<DeValue<'_>>| {
+        let text = item.get_ref().as_str().ok_or_else(|| mismatch(item, "a string"))?;
+        check(text).map_err(|message| ConfigError::new(item.span(), message))
+    };
+    items.iter().map(item).collect()
+}
+
+/// Parses a list of channels and patterns.
+pub fn patterns(value: Value<'_>) -> Result<Vec<Pattern>, ConfigError> {
+    let check = |text: &str| Pattern::parse(text).map_err(|error| error.message.into());
+    list(value, MAX_JOIN, "a list of channels, such as [\"ops\", \"build.>\"]", check)
+}
+
+/// Parses a list of highlight words.
+pub fn words(value: Value<'_>) -> Result<Vec<String>, ConfigError> {
+    let check = |text: &str| match text {
+        text if text.trim().is_empty() => Err("a highlight word must not be empty".to_owned()),
+        text if text.chars().any(needs_escape) => {
+            Err(format!("{} contains unprintable characters", quote(text)))
+        }
+        text if text.chars().count() > MAX_WORD_CHARS => {
+            Err(format!("{} is too long: at most {MAX_WORD_CHARS} characters", quote(text)))
+        }
+        text => Ok(text.trim().to_owned()),
+    };
+    list(value, MAX_WORDS, "a list of words, such as [\"deploy\", \"outage\"]", check)
+}
+
+/// Parses an idle duration, or `"never"`.
+pub fn away_after(value: Value<'_>) -> Result<Option<Duration>, ConfigError> {
+    let expected = "a duration from 10s to 7days, such as \"15m\" or \"1h 30m\", or \"never\"";
+    let given = string(value, expected)?.trim();
+    if given.eq_ignore_ascii_case("never") {
+        return Ok(None);
+    }
+    let time = duration::parse(given).ok().filter(|time| AWAY_AFTER_RANGE.contains(time));
+    time.map(Some).ok_or_else(|| mismatch(value, expected))
+}
+
+/// Parses a `strftime` format and checks its maximum width.
+pub fn time(value: Value<'_>) -> Result<String, ConfigError> {
+    let format = string(value, "a time format such as \"%H:%M\"")?;
+    match max_time_width(format) {
+        Ok(columns) if columns <= MAX_TIME_COLUMNS => Ok(format.to_owned()),
+        Ok(columns) => Err(ConfigError::new(
+            value.span(),
+            format!("{} is up to {columns} columns wide (the limit is {MAX_TIME_COLUMNS})", quote(format)),
+        )),
+        Err(message) => Err(ConfigError::new(value.span(), format!("{} {message}", quote(format)))),
+    }
+}
+
+/// Returns the maximum width of a timestamp in this format.
+///
+/// Samples the last nanosecond of a two-digit day for every combination of month and weekday, which
+/// covers everything that affects the width.
+fn max_time_width(format: &str) -> Result<usize, String> {
+    const INVALID: &str =
+        "is not a valid time format: use %H (hour), %M (minute), %S (second), %d (day), %m (month) or %%";
+    if format.len() > MAX_TIME_FORMAT_BYTES {
+        return Err(format!("is too long: at most {MAX_TIME_FORMAT_BYTES} bytes"));
+    }
+    let items: Vec<Item<'_>> = StrftimeItems::new(format).collect();
+    // Formatting an invalid item fails, which would make `to_string` panic.
+    if items.contains(&Item::Error) {
+        return Err(INVALID.to_owned());
+    }
+
+    let mut widest = 0;
+    for (month, day) in (1..=12).flat_map(|month| (22..=28).map(move |day| (month, day))) {
+        // Messages are also formatted without a time zone.
+        let day = NaiveDate::from_ymd_opt(2025, month, day).ok_or(INVALID)?;
+        let time = day.and_hms_nano_opt(23, 59, 59, 999_999_999).ok_or(INVALID)?;
+        let mut formatted = String::new();
+        write!(formatted, "{}", time.format_with_items(items.iter())).map_err(|_| INVALID)?;
+        if formatted.chars().any(needs_escape) {
+            return Err("contains line breaks or unprintable characters".to_owned());
+        }
+        widest = widest.max(formatted.width());
+    }
+    Ok(widest)
+}
+
+/// Parses the `[keys]` table, which maps each action to a key or a list of keys.
+pub fn keys(value: Value<'_>) -> Result<Keymap, ConfigError> {
+    let DeValue::Table(table) = value.get_ref() else {
+        return Err(mismatch(value, "a [keys] section with entries such as switcher = \"ctrl-k\""));
+    };
+    let with_key = |action: &str, error| ConfigError { key: Some(format!("keys: {}", display_action(action))), ..error };
+    let mut overrides = BTreeMap::new();
+    for (action, value) in table.iter() {
+        let keys = match value.get_ref() {
+            DeValue::String(key) => Ok(vec![key.to_string()]),
+            // Limit the list, because conflict detection is quadratic.
+            _ => list(value, 20, "a key such as \"ctrl-k\", or a list of keys", |key| Ok(key.to_owned())),
+        };
+        overrides
+            .insert(action.get_ref().to_string(), keys.map_err(|error| with_key(action.get_ref(), error))?);
+    }
+
+    Keymap::with_overrides(&overrides).map_err(|error| {
+        let entry = table.iter().find(|(action, _)| action.get_ref().as_ref() == error.action);
+        let span = entry.map_or_else(|| value.span(), |(action, _)| action.span());
+        with_key(&error.action, ConfigError::new(span, error.message))
+    })
+}
+
+/// Formats an action name for an error message, quoting it unless it is a short identifier.
+fn display_action(action: &str) -> String {
+    let bare = !action.is_empty() && action.len() <= 40;
+    let bare = bare && action.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
+    if bare {
+        action.to_owned()
+    } else {
+        quote(action)
+    }
+}

@@ -1,0 +1,490 @@
+//! The event loop of the full-screen interface.
+//!
+//! It feeds terminal events, command results and hub events to [`App`], performs the resulting
+//! effects, and redraws after changes at a limited frame rate.
+
+use super::app::{QueryResult, App, LineResult, Effect, Identity, Query};
+use super::query::run_query;
+use super::config::{self, Config};
+use super::model::conversation::ConversationKind;
+use super::model::saved_state::{StateStore, SavedState};
+use super::screen::{self, Screen, ScreenOptions};
+use super::config::theme::Theme;
+use hubbub_console::connect::Globals;
+use hubbub_console::connect::OnDisconnect;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::print_notice;
+use crate::history::{contains_secret, History};
+use crate::inbox::Incoming;
+use crate::parser::Target;
+use crate::session::{Outcome, Session, Execution, IDLE_TIMEOUT};
+use async_channel::Receiver;
+use async_io::Timer;
+use async_signal::{Signal, Signals};
+use crossterm::event::{Event, EventStream, KeyEventKind};
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use hubbub_client::Event as ClientEvent;
+use hubbub_shared::names::Pattern;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::io;
+use std::path::Path;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+/// Number of messages buffered while the terminal lags: ten times the library's default, because a
+/// terminal on a slow link can stall for seconds.
+const QUEUE_CAPACITY: usize = 1_000_000;
+/// Interval between calls to [`App::tick`].
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
+/// Time spent on incoming messages before checking for input again: about a quarter of a frame.
+const INCOMING_BUDGET: Duration = Duration::from_millis(3);
+/// Time allowed for a graceful shutdown after a signal.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(3);
+/// Maximum number of input events handled per iteration. Without bracketed paste, a paste arrives
+/// as one event per character.
+const MAX_INPUT_EVENTS: usize = 512;
+
+/// Maximum number of queries in flight. Each joined channel needs two, and the hub forwards each to
+/// all servers.
+const MAX_CONCURRENT_QUERIES: usize = 8;
+
+/// An executed input line and its outcome.
+struct CompletedLine {
+    exclusive: bool,
+    /// Whether the client was disconnected when the line started.
+    offline: bool,
+    line: String,
+    target: Option<Target>,
+    source: ConversationKind,
+    outcome: Outcome,
+}
+
+type LineFuture = LocalBoxFuture<'static, CompletedLine>;
+
+/// Runs until the user quits.
+pub async fn run(globals: &Globals, join: &[String], config_path: Option<&Path>) -> Result<Exit, Failure> {
+    let config = config::load(config_path)?;
+    let mut globals = globals.clone();
+    globals.name = globals.name.or_else(|| config.name.clone());
+    let signals = watch_signals()?;
+    let configure = |options: hubbub_client::Options| options.direct_messages(true).queue_capacity(QUEUE_CAPACITY).idle_timeout(IDLE_TIMEOUT);
+    let client = globals.connect_with(OnDisconnect::Reconnect, configure).await?;
+    let session = Session::new_full_screen(client, &globals);
+
+    let (store, saved) = StateStore::open(&globals.server);
+    let (channels, cli_channels) = startup_channels(&config, join, &saved)?;
+    let name = |pattern: &Pattern| pattern.as_str().to_owned();
+    let cli_channel = cli_channels.last().map(name);
+    let initial_labels = cli_channel.into_iter().chain(saved.active.clone()).chain(channels.first().map(name)).collect();
+
+    let theme = Theme::new(config.theme, |name| std::env::var(name).ok());
+    let screen_options = ScreenOptions { mouse: config.mouse, title: config.title };
+    let mut app = App::new(config, theme, identity(&session), now());
+    app.greet(&session.client().server_info().version);
+    app.restore_anonymous(&saved.anonymous);
+    let (history, input_history) = History::open();
+    app.input_history = input_history;
+
+    let screen = Screen::open(screen_options).map_err(terminal_error)?;
+    let mut event_loop = EventLoop {
+        app,
+        session,
+        screen,
+        signals,
+        history,
+        store,
+        initial_labels,
+        saved,
+        unjoined: Vec::new(),
+        queued_lines: VecDeque::new(),
+        running_lines: FuturesUnordered::new(),
+        queued_queries: VecDeque::new(),
+        running_queries: FuturesUnordered::new(),
+        exclusive: false,
+        exclusive_line: None,
+        restored: false,
+        dirty: true,
+        next_frame_at: Instant::now(),
+    };
+    event_loop.join(channels);
+
+    let result = event_loop.run().await;
+    event_loop.save_state();
+
+    let EventLoop { app, session, screen, queued_lines, exclusive_line, .. } = event_loop;
+    let close_error = session.inbox.close_error();
+    drop(screen);
+    // Print unsent lines after the terminal is restored, so that they remain visible.
+    for line in exclusive_line.iter().filter(|line| !contains_secret(line)) {
+        print_notice(&format!("possibly not sent: {line}"));
+    }
+    for (line, ..) in queued_lines.iter().filter(|(line, ..)| !contains_secret(line)) {
+        print_notice(&format!("not sent: {line}"));
+    }
+
+    if !app.closed {
+        session.close().await;
+    }
+    result.map_err(terminal_error)?;
+    if app.closed {
+        return Err(close_error);
+    }
+    Ok(Exit::Success)
+}
+
+fn terminal_error(error: io::Error) -> Failure {
+    Failure::usage(format!("terminal error: {error}; try --plain"))
+}
+
+/// Returns a channel that receives termination signals.
+///
+/// If the terminal stops accepting output, the event loop blocks in the middle of a frame. The
+/// signal thread therefore exits the process itself after [`SHUTDOWN_GRACE`].
+fn watch_signals() -> Result<Receiver<()>, Failure> {
+    let failed = |e: io::Error| Failure::usage(format!("cannot install signal handlers: {e}"));
+    let mut signals = Signals::new([Signal::Term, Signal::Hup, Signal::Int]).map_err(failed)?;
+    let (sender, receiver) = async_channel::bounded(1);
+    let watch = move || {
+        async_io::block_on(signals.next());
+        let _ = sender.try_send(());
+        std::thread::sleep(SHUTDOWN_GRACE);
+        screen::force_exit();
+    };
+    std::thread::Builder::new().name("signals".into()).spawn(watch).map_err(failed)?;
+    Ok(receiver)
+}
+
+fn now() -> i64 {
+    chrono::Utc::now().timestamp_millis()
+}
+
+fn identity(session: &Session) -> Identity {
+    let hello = session.client().server_info();
+    Identity { name: hello.name, account: hello.account, server: hello.server, origin: hello.origin }
+}
+
+/// Returns all channels to join at startup (from the previous session, the configuration and the
+/// command line), and separately those from the command line.
+fn startup_channels(
+    config: &Config,
+    cli_channels: &[String],
+    saved: &SavedState,
+) -> Result<(Vec<Pattern>, Vec<Pattern>), Failure> {
+    let parse = |channel: &String| {
+        Pattern::parse(channel).map_err(|error| Failure::usage(format!("--join: {}", error.message)))
+    };
+    let cli_channels = cli_channels.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let mut channels: Vec<Pattern> = Vec::new();
+    let previous = saved.channels.iter().filter(|_| config.rejoin);
+    for pattern in previous.chain(&config.join).chain(&cli_channels) {
+        if !channels.contains(pattern) {
+            channels.push(pattern.clone());
+        }
+    }
+    Ok((channels, cli_channels))
+}
+
+struct EventLoop {
+    app: App,
+    session: Session,
+    screen: Screen,
+    signals: Receiver<()>,
+    history: History,
+    store: StateStore,
+    /// The state saved by the previous session.
+    saved: SavedState,
+    /// Labels of the conversations to activate at startup, in order of preference.
+    initial_labels: Vec<String>,
+    /// Channels that could not be joined at startup. They are saved so that the next session
+    /// retries them.
+    unjoined: Vec<Pattern>,
+    queued_lines: VecDeque<(String, Option<Target>, ConversationKind)>,
+    running_lines: FuturesUnordered<LineFuture>,
+    queued_queries: VecDeque<Query>,
+    running_queries: FuturesUnordered<LocalBoxFuture<'static, QueryResult>>,
+    /// Whether a line is running that blocks all later lines.
+    exclusive: bool,
+    /// The text of that line, reported if the user quits before it completes.
+    exclusive_line: Option<String>,
+    /// Whether the last session has been restored.
+    restored: bool,
+    /// Whether the state has changed since the last frame.
+    dirty: bool,
+    /// The earliest time at which the next frame may be drawn.
+    next_frame_at: Instant,
+}
+
+impl EventLoop {
+    fn join(&mut self, channels: Vec<Pattern>) {
+        let (line, target, source) = (String::new(), None, ConversationKind::Hub);
+        self.exclusive = true;
+        let names: Vec<String> = channels.iter().map(|pattern| pattern.as_str().to_owned()).collect();
+        let joined = self.session.join(&names);
+        self.unjoined = channels;
+        self.running_lines.push(
+            joined
+                .map(move |outcome| CompletedLine { exclusive: true, offline: false, line, target, source, outcome })
+                .boxed_local(),
+        );
+    }
+
+    async fn run(&mut self) -> io::Result<()> {
+        let mut events = EventStream::new();
+        let mut tick = Timer::interval(TICK_INTERVAL);
+        loop {
+            self.app.set_now(now());
+            if self.perform_effects()? || self.app.closed {
+                return Ok(());
+            }
+            if self.dirty && Instant::now() >= self.next_frame_at {
+                self.draw()?;
+            }
+
+            let frame = if self.dirty { Timer::at(self.next_frame_at) } else { Timer::never() };
+            futures::select_biased! {
+                _ = self.signals.recv().fuse() => return Ok(()),
+                event = events.next().fuse() => match event {
+                    Some(event) => self.handle_terminal_event(event?)?,
+                    None => return Ok(()),
+                },
+                completed = self.running_lines.select_next_some() => self.finish_line(completed),
+                result = self.running_queries.select_next_some() => {
+                    self.app.set_now(now());
+                    self.app.handle_query_result(result);
+                    self.start_queries();
+                    self.dirty = true;
+                }
+                _ = tick.next().fuse() => self.tick(),
+                _ = FutureExt::fuse(frame) => {}
+                incoming = self.session.inbox.next().fuse() => self.handle_incoming(incoming),
+            }
+            // Batch all ready events into the same frame.
+            poll_fn(|cx| Poll::Ready(self.drain_ready(&mut events, cx))).await?;
+        }
+    }
+
+    /// Handles the ready input events, then incoming items for up to [`INCOMING_BUDGET`].
+    fn drain_ready(&mut self, events: &mut EventStream, cx: &mut Context<'_>) -> io::Result<()> {
+        for _ in 0..MAX_INPUT_EVENTS {
+            let Poll::Ready(Some(event)) = events.poll_next_unpin(cx) else { break };
+            self.handle_terminal_event(event?)?;
+        }
+        let start = Instant::now();
+        while start.elapsed() < INCOMING_BUDGET {
+            let Poll::Ready(incoming) = self.session.inbox.poll(cx) else { break };
+            self.handle_incoming(incoming);
+        }
+        Ok(())
+    }
+
+    fn handle_incoming(&mut self, incoming: Incoming) {
+        self.app.set_now(now());
+        // The identity can only have changed if there is a connection event.
+        if matches!(incoming, Incoming::Event(_)) {
+            self.app.set_identity(identity(&self.session));
+        }
+        // A notice can announce that a subscription was revoked.
+        let may_have_unsubscribed = matches!(incoming, Incoming::Unsubscribed(_) | Incoming::Event(ClientEvent::Notice(_)));
+        self.app.handle_incoming(incoming);
+        if may_have_unsubscribed {
+            self.sync_channels();
+        }
+        self.dirty = true;
+    }
+
+    /// Synchronizes the conversations with the subscriptions. Returns the index of a newly added
+    /// one.
+    fn sync_channels(&mut self) -> Option<usize> {
+        let joined: Vec<Pattern> = self.session.inbox.joined().cloned().collect();
+        self.app.sync_channels(&joined)
+    }
+
+    fn tick(&mut self) {
+        self.app.set_now(now());
+        // The status line displays these as running timers or transient messages.
+        let connection = &self.app.connection;
+        self.dirty |= connection.lost_at.is_some() || connection.ping_pending_since.is_some() || self.app.flash.is_some();
+        self.dirty |= self.app.sending_since.is_some();
+        self.app.set_identity(identity(&self.session));
+        self.app.tick();
+        if self.restored {
+            self.save_state();
+        }
+    }
+
+    fn handle_terminal_event(&mut self, event: Event) -> io::Result<()> {
+        self.app.set_now(now());
+        self.dirty = true;
+        match event {
+            Event::Key(key) if key.kind != KeyEventKind::Release => self.app.handle_key(&key),
+            Event::Key(_) => {}
+            Event::Paste(text) => self.app.handle_paste(&text),
+            Event::Mouse(mouse) => self.app.handle_mouse(mouse),
+            Event::FocusGained => self.app.set_focused(true),
+            Event::FocusLost => self.app.set_focused(false),
+            // Force a full redraw: even if the size ends up unchanged, the terminal may have
+            // discarded content.
+            Event::Resize(..) => {
+                self.next_frame_at = Instant::now();
+                self.screen.invalidate();
+            }
+        }
+        Ok(())
+    }
+
+    fn draw(&mut self) -> io::Result<()> {
+        let start = Instant::now();
+        self.dirty = false;
+        self.screen.draw(&mut self.app)?;
+        let frame_interval = Duration::from_secs(1) / u32::from(self.app.config.frames.max(1));
+        // Lower the frame rate on a slow terminal, so that drawing takes at most half of the time.
+        self.next_frame_at = start + frame_interval.max(2 * start.elapsed());
+        Ok(())
+    }
+
+    /// Performs all pending effects. Returns `true` if the loop should exit.
+    fn perform_effects(&mut self) -> io::Result<bool> {
+        loop {
+            let effects = self.app.take_effects();
+            if effects.is_empty() && !self.can_start_line() {
+                self.start_queries();
+                return Ok(false);
+            }
+            self.dirty = true;
+            for effect in effects {
+                match effect {
+                    Effect::Execute { line, target, source } => self.queued_lines.push_back((line, target, source)),
+                    Effect::Query(query) if self.queued_queries.contains(&query) => {}
+                    Effect::Query(query) => {
+                        // Insert ahead of the low-priority queries, preserving the order within
+                        // each class.
+                        let first_low_priority = self.queued_queries.iter().position(Query::is_low_priority);
+                        let index = first_low_priority.filter(|_| !query.is_low_priority()).unwrap_or(self.queued_queries.len());
+                        self.queued_queries.insert(index, query);
+                    }
+                    Effect::CancelQueries => self.queued_queries.clear(),
+                    Effect::Bell => self.screen.ring_bell()?,
+                    Effect::Copy(text) => self.screen.copy(&text)?,
+                    Effect::SaveHistory(line) => self.history.add(&line),
+                    Effect::CaptureMouse(on) => self.screen.set_mouse_capture(on)?,
+                    Effect::Redraw => self.screen.invalidate(),
+                    Effect::Suspend => self.screen.suspend()?,
+                    Effect::Quit => return Ok(true),
+                }
+            }
+            while self.can_start_line() {
+                if self.start_line() {
+                    return Ok(true);
+                }
+            }
+        }
+    }
+
+    /// Starts queued queries, up to [`MAX_CONCURRENT_QUERIES`].
+    fn start_queries(&mut self) {
+        while self.running_queries.len() < MAX_CONCURRENT_QUERIES {
+            let Some(query) = self.queued_queries.pop_front() else { return };
+            let (client, limit) = (self.session.client().clone(), self.app.config.history);
+            self.running_queries.push(run_query(client, query, limit).boxed_local());
+        }
+    }
+
+    fn can_start_line(&self) -> bool {
+        !self.exclusive && !self.queued_lines.is_empty()
+    }
+
+    /// Starts the next queued line. Returns `true` if it is `/quit`.
+    fn start_line(&mut self) -> bool {
+        let Some((line, target, mut source)) = self.queued_lines.pop_front() else { return false };
+        self.session.set_target(target.clone());
+        let offline = self.app.connection.lost_at.is_some();
+        let (exclusive, outcome) = match self.session.start(&line) {
+            Execution::Quit => return true,
+            Execution::Exclusive(outcome) => (true, outcome),
+            Execution::Concurrent(outcome) => (false, outcome),
+        };
+
+        // `/query` switches conversations immediately, whereas `/join` waits for the hub's
+        // confirmation.
+        let new_target = self.session.target().filter(|new| Some(*new) != target.as_ref()).cloned();
+        if let Some(user @ Target::User(_)) = new_target {
+            self.app.activate_target(&user);
+            source = self.app.active().kind.clone();
+        }
+
+        self.exclusive |= exclusive;
+        if exclusive {
+            self.exclusive_line = Some(line.clone());
+            self.app.sending_since = Some(self.app.now());
+        }
+        let completed = outcome.map(move |outcome| CompletedLine { exclusive, offline, line, target, source, outcome });
+        self.running_lines.push(completed.boxed_local());
+        false
+    }
+
+    /// Applies and displays the outcome of a line.
+    fn finish_line(&mut self, mut completed: CompletedLine) {
+        self.app.set_now(now());
+        self.dirty = true;
+        let target_changed = self.session.target() != completed.target.as_ref();
+        self.session.apply(&mut completed.outcome);
+        self.app.set_identity(identity(&self.session));
+        if let Some(user) = &completed.outcome.closed_direct {
+            self.app.close_direct(user);
+        }
+
+        let added = self.sync_channels();
+        if completed.exclusive {
+            self.exclusive = false;
+            self.exclusive_line = None;
+            self.app.sending_since = None;
+            let target = self.session.target().filter(|_| target_changed).cloned();
+            if self.restored && (target.is_some() || added.is_some()) {
+                self.app.switch_after_command(&completed.source, target.as_ref(), added);
+            }
+        }
+
+        let Outcome { lines, failures, sent_direct, .. } = completed.outcome;
+        // A line that was started offline and failed was certainly not sent.
+        let is_in_doubt = |failure: &Failure| matches!(failure.exit, Exit::Timeout | Exit::NoConnection);
+        let result = LineResult {
+            output: String::from_utf8_lossy(&lines).into_owned(),
+            in_doubt: !completed.offline && failures.iter().any(is_in_doubt),
+            failures: failures.into_iter().map(|failure| failure.message).collect(),
+            sent_direct,
+        };
+        if !self.restored {
+            self.restore();
+        }
+        self.app.handle_line_result(&completed.source, &completed.line, result);
+    }
+
+    /// Restores the previous session once the startup joins have completed.
+    fn restore(&mut self) {
+        self.restored = true;
+        let inbox = &self.session.inbox;
+        self.unjoined.retain(|pattern| !inbox.is_joined(pattern.as_str()));
+        self.app.restore(&self.saved);
+        let labels = std::mem::take(&mut self.initial_labels);
+        // Do not override a conversation that the user has already selected.
+        if self.app.active_index == 0 {
+            self.app.activate_initial(&labels);
+        }
+    }
+
+    /// Saves the state for the next session.
+    fn save_state(&mut self) {
+        if !self.restored {
+            return;
+        }
+        let mut state = self.app.saved_state();
+        state.channels.extend(self.unjoined.iter().cloned());
+        // A write error must not end the session.
+        if let Err(error) = self.store.save(&state) {
+            self.app.flash(error);
+        }
+    }
+}

@@ -1,0 +1,419 @@
+//! Tab completion for commands, their arguments and names in message text.
+
+use crate::local_commands::{LocalCommand, LOCAL_COMMANDS};
+use hubbub_shared::protocol::command::{Arg, ArgKind, Op, Encodings, CommandSpec, COMMANDS};
+use hubbub_shared::encoding::text;
+
+/// Maximum number of candidates. With more than this, typing another letter is faster than
+/// scrolling.
+pub const MAX_CANDIDATES: usize = 50;
+
+/// Minimum prefix length for matching in the middle of a word.
+const MIN_SUBSTRING_LEN: usize = 2;
+
+/// The type of an argument, which determines its completion candidates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ArgType {
+    /// A command name, without the slash.
+    Command,
+    Channel,
+    User,
+    Service,
+    /// One of a fixed set of keywords.
+    Choice(&'static [&'static str]),
+    /// Free text up to the end of the line, in which user names, `@user` and `#channel` are
+    /// completed.
+    Text,
+    /// An argument without completion.
+    Other,
+}
+
+/// The completion metadata of a hub command or local command.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CommandInfo<'a> {
+    /// The name, without the slash.
+    pub name: &'a str,
+    /// Alternative names, offered only if the input is a prefix of one.
+    pub aliases: &'a [&'static str],
+    /// The argument synopsis; empty if the command has no arguments.
+    pub usage: &'a str,
+    /// One line of help.
+    pub about: &'a str,
+    /// The types of the positional arguments. A final [`ArgType::Text`] covers the rest of the
+    /// line.
+    pub arg_types: Vec<ArgType>,
+    /// Whether the last argument can be repeated.
+    pub repeats: bool,
+    /// The names of `name=VALUE` arguments, which are not positional.
+    pub flags: Vec<&'a str>,
+}
+
+impl CommandInfo<'static> {
+    pub fn from_spec(spec: &'static CommandSpec) -> Self {
+        CommandInfo {
+            name: spec.name,
+            aliases: spec.aliases,
+            usage: spec.usage,
+            about: spec.about,
+            arg_types: (0..positional(spec).count()).map(|index| spec_arg_type(spec, index)).collect(),
+            repeats: positional(spec).last().is_some_and(|arg| arg.kind == ArgKind::Words),
+            flags: spec.args.iter().filter(|arg| arg.kind == ArgKind::Flag).map(|arg| arg.name).collect(),
+        }
+    }
+
+    fn from_local(local: &'static LocalCommand) -> Self {
+        CommandInfo {
+            name: local.name,
+            aliases: local.aliases,
+            usage: local.usage,
+            about: local.about,
+            arg_types: local.arg_types.to_vec(),
+            ..CommandInfo::default()
+        }
+    }
+
+    /// Returns all commands that can be typed.
+    pub fn all() -> Vec<Self> {
+        let hub = COMMANDS.iter().filter(|spec| spec.encodings != Encodings::JsonOnly).map(CommandInfo::from_spec);
+        hub.chain(LOCAL_COMMANDS.iter().map(CommandInfo::from_local)).collect()
+    }
+}
+
+impl CommandInfo<'_> {
+    fn has_name(&self, word: &str) -> bool {
+        self.name.eq_ignore_ascii_case(word) || self.aliases.iter().any(|a| a.eq_ignore_ascii_case(word))
+    }
+
+    fn arg_type(&self, index: usize) -> ArgType {
+        match (self.arg_types.get(index), self.arg_types.last()) {
+            (Some(arg_type), _) => *arg_type,
+            (None, Some(ArgType::Text)) => ArgType::Text,
+            (None, Some(last)) if self.repeats => *last,
+            _ => ArgType::Other,
+        }
+    }
+
+    fn is_flag(&self, word: &str) -> bool {
+        word.split_once('=').is_some_and(|(name, _)| self.flags.iter().any(|f| f.eq_ignore_ascii_case(name)))
+    }
+}
+
+/// Returns the positional arguments of a hub command.
+fn positional(spec: &CommandSpec) -> impl Iterator<Item = &Arg> {
+    spec.args.iter().filter(|arg| !matches!(arg.kind, ArgKind::Flag | ArgKind::JsonOnly))
+}
+
+/// Returns the type of a hub command's positional argument at `index`.
+pub fn spec_arg_type(spec: &CommandSpec, index: usize) -> ArgType {
+    let repeated =
+        positional(spec).last().filter(|arg| matches!(arg.kind, ArgKind::Words | ArgKind::RestOfLine | ArgKind::Data));
+    let Some(arg) = positional(spec).nth(index).or(repeated) else { return ArgType::Other };
+    match (arg.kind, arg.name, spec.op) {
+        (ArgKind::Choice(choices), ..) => ArgType::Choice(choices),
+        (.., Op::Help) if index == 0 => ArgType::Command,
+        (.., Op::Help) => ArgType::Other,
+        (ArgKind::RestOfLine | ArgKind::Data, ..) => ArgType::Text,
+        (_, "channel" | "channels", _) => ArgType::Channel,
+        (_, "service", _) => ArgType::Service,
+        (_, "to", _) | (_, "name", Op::Whois) => ArgType::User,
+        _ => ArgType::Other,
+    }
+}
+
+/// The names available for completion, each list in order of preference.
+#[derive(Debug, Clone, Copy)]
+pub struct CompletionSources<'a> {
+    pub commands: &'a [CommandInfo<'a>],
+    /// Channel names, without `#`.
+    pub channels: &'a [String],
+    pub users: &'a [String],
+    pub services: &'a [String],
+}
+
+/// A possible completion.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Candidate {
+    /// The text that replaces the word.
+    pub text: String,
+    /// The description displayed in the popup.
+    pub about: String,
+}
+
+/// The candidates for the word at the cursor. Never empty.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Completion {
+    /// The start of the byte range to replace.
+    pub start: usize,
+    /// The exclusive end of that range.
+    pub end: usize,
+    /// Ordered from best to worst.
+    pub candidates: Vec<Candidate>,
+}
+
+/// The word at the cursor, and its context.
+struct Word<'a> {
+    start: usize,
+    end: usize,
+    /// The part of the word before the cursor.
+    prefix: &'a str,
+    context: WordContext,
+}
+
+enum WordContext {
+    /// The first word of a command, such as `/wh`.
+    CommandName,
+    Argument(ArgType),
+    Text,
+}
+
+impl<'a> Word<'a> {
+    fn at_cursor(line: &'a str, cursor: usize, commands: &[CommandInfo<'_>]) -> Self {
+        let cursor = line.floor_char_boundary(cursor);
+        let (before, after) = line.split_at(cursor);
+        let start = before
+            .char_indices()
+            .rev()
+            .find(|(_, c)| c.is_whitespace())
+            .map_or(0, |(pos, c)| pos + c.len_utf8());
+        let end = after.find(char::is_whitespace).map_or(line.len(), |pos| cursor + pos);
+
+        let is_command = line.starts_with('/') && !line.starts_with("//");
+        let context = if !is_command {
+            WordContext::Text
+        } else if start == 0 {
+            WordContext::CommandName
+        } else {
+            match next_arg_type(&line[..start], commands) {
+                ArgType::Text => WordContext::Text,
+                arg_type => WordContext::Argument(arg_type),
+            }
+        };
+        Word { start, end, prefix: &before[start..], context }
+    }
+}
+
+/// Returns the type of the argument that follows the partial command `before`.
+fn next_arg_type(before: &str, commands: &[CommandInfo<'_>]) -> ArgType {
+    let mut words = text::split_arguments(&before[1..]);
+    // The name must directly follow the slash.
+    let name = words.next().filter(|name| before[1..].starts_with(name));
+    let Some(command) = name.and_then(|name| commands.iter().find(|command| command.has_name(name))) else {
+        return ArgType::Other;
+    };
+    command.arg_type(words.filter(|word| !command.is_flag(word)).count())
+}
+
+/// Returns the type of name that completes the word at the cursor, so that the caller can fetch the
+/// names first.
+///
+/// Never returns [`ArgType::Text`]: a word in free text is a channel if it starts with `#`,
+/// otherwise a user.
+pub fn arg_type_at_cursor(line: &str, cursor: usize, commands: &[CommandInfo<'_>]) -> ArgType {
+    let word = Word::at_cursor(line, cursor, commands);
+    match word.context {
+        WordContext::CommandName => ArgType::Command,
+        WordContext::Argument(arg_type) => arg_type,
+        WordContext::Text if word.prefix.starts_with('#') => ArgType::Channel,
+        WordContext::Text if word.prefix.is_empty() => ArgType::Other,
+        WordContext::Text => ArgType::User,
+    }
+}
+
+/// Returns the completions for the word at `cursor`, or `None` if nothing matches.
+///
+/// The part before the cursor is matched, and the whole word is replaced. A cursor that is out of
+/// range or inside a character is rounded down.
+pub fn complete(line: &str, cursor: usize, sources: &CompletionSources<'_>) -> Option<Completion> {
+    let Word { start, mut end, prefix, context } = Word::at_cursor(line, cursor, sources.commands);
+    let mut candidates = match context {
+        WordContext::CommandName => command_candidates(prefix.strip_prefix('/').unwrap_or(prefix), sources.commands, "/"),
+        WordContext::Argument(arg_type) => argument_candidates(arg_type, prefix, sources),
+        WordContext::Text => text_candidates(prefix, line[..start].trim().is_empty(), sources),
+    };
+    // If the word is already complete, append a space.
+    if let [only] = &mut candidates[..] {
+        if only.text == line[start..end] {
+            only.text.push(' ');
+        }
+    }
+    // Avoid a double space after the completion.
+    if line[end..].starts_with(' ') && candidates.iter().all(|c| c.text.ends_with(' ')) {
+        end += 1;
+    }
+    (!candidates.is_empty()).then_some(Completion { start, end, candidates })
+}
+
+fn argument_candidates(arg_type: ArgType, prefix: &str, sources: &CompletionSources<'_>) -> Vec<Candidate> {
+    // Drop a leading sigil, because the hub expects bare names.
+    let name = prefix.trim_start_matches(match arg_type {
+        ArgType::Channel => &['#', '"'][..],
+        ArgType::User => &['@'],
+        _ => &['/'],
+    });
+    match arg_type {
+        ArgType::Command => command_candidates(name, sources.commands, ""),
+        ArgType::Channel => name_candidates(name, sources.channels, "", " "),
+        ArgType::User => name_candidates(name, sources.users, "", " "),
+        ArgType::Service => name_candidates(prefix, sources.services, "", " "),
+        ArgType::Choice(choices) => name_candidates(prefix, choices, "", " "),
+        ArgType::Text | ArgType::Other => Vec::new(),
+    }
+}
+
+fn text_candidates(prefix: &str, is_first_word: bool, sources: &CompletionSources<'_>) -> Vec<Candidate> {
+    match (prefix.chars().next(), is_first_word) {
+        (None, _) => Vec::new(),
+        (Some('@'), _) => name_candidates(&prefix[1..], sources.users, "@", ""),
+        (Some('#'), _) => name_candidates(&prefix[1..], sources.channels, "#", ""),
+        // A name at the start of a line addresses that user, and may already end in `:` or `,`.
+        (_, true) => name_candidates(prefix.trim_end_matches([':', ',']), sources.users, "", ": "),
+        (_, false) => name_candidates(prefix, sources.users, "", " "),
+    }
+}
+
+fn name_candidates(prefix: &str, list: &[impl AsRef<str>], sigil: &str, suffix: &str) -> Vec<Candidate> {
+    let mut best: Vec<&str> = best_matches(list.iter().map(AsRef::as_ref), |name| rank(prefix, name));
+    // Sort an exact match first and generated names last.
+    best.sort_by_key(|name| (!name.eq_ignore_ascii_case(prefix), name.starts_with("anon-")));
+    best
+        .into_iter()
+        .map(|name| Candidate {
+            text: format!("{sigil}{}{suffix}", text::quoted(name)),
+            about: String::new(),
+        })
+        .collect()
+}
+
+/// Returns the matching commands, ranked by name prefix, then alias prefix, then matches inside the
+/// name.
+fn command_candidates(prefix: &str, commands: &[CommandInfo<'_>], sigil: &str) -> Vec<Candidate> {
+    let alias = |command: &CommandInfo<'_>| {
+        let matching = command.aliases.iter().copied().filter(|alias| rank(prefix, alias) == Some(0));
+        matching.min_by_key(|alias| alias.len())
+    };
+    let mut found = best_matches(commands.iter(), |command| match (rank(prefix, command.name), alias(command)) {
+        (Some(0), _) => Some(0),
+        (_, Some(_)) => Some(1),
+        (Some(class), None) => Some(class + 1),
+        (None, None) => None,
+    });
+    found.sort_by_key(|command| !command.has_name(prefix));
+
+    let mut candidates = Vec::with_capacity(found.len());
+    for command in found {
+        let matched_alias = alias(command).filter(|_| rank(prefix, command.name) != Some(0));
+        let space = if command.usage.is_empty() { "" } else { " " };
+        let text = format!("{sigil}{}{space}", matched_alias.unwrap_or(command.name));
+        let usage = match matched_alias {
+            Some(_) => format!("= {}{space}{}", command.name, command.usage),
+            None => command.usage.to_string(),
+        };
+        let about =
+            if usage.is_empty() { command.about.to_string() } else { format!("{usage} · {}", command.about) };
+        candidates.push(Candidate { text, about });
+    }
+    candidates
+}
+
+/// The number of match classes: the three of [`rank`], plus one for command aliases.
+const RANK_CLASSES: usize = 4;
+
+/// Returns up to [`MAX_CANDIDATES`] distinct matches, stably sorted by rank.
+fn best_matches<T: PartialEq + Copy>(list: impl Iterator<Item = T>, rank: impl Fn(T) -> Option<usize>) -> Vec<T> {
+    let mut classes: [Vec<T>; RANK_CLASSES] = Default::default();
+    for item in list {
+        let Some(class) = rank(item).and_then(|class| classes.get_mut(class)) else { continue };
+        if class.len() < MAX_CANDIDATES && !class.contains(&item) {
+            class.push(item);
+        }
+    }
+    let mut best = classes.concat();
+    best.truncate(MAX_CANDIDATES);
+    best
+}
+
+/// Ranks how well `name` matches `prefix`, ignoring ASCII case: 0 at its start, 1 at a word
+/// boundary (`db` in `ops.db`), 2 anywhere else.
+fn rank(prefix: &str, name: &str) -> Option<usize> {
+    let (prefix, name) = (prefix.as_bytes(), name.as_bytes());
+    if prefix.is_empty() {
+        return Some(0);
+    }
+    let mut substring_rank = None;
+    for (pos, part) in name.windows(prefix.len()).enumerate() {
+        if !part.eq_ignore_ascii_case(prefix) {
+            continue;
+        }
+        match pos.checked_sub(1).map(|before| name[before]) {
+            None => return Some(0),
+            Some(separator) if separator.is_ascii() && !separator.is_ascii_alphanumeric() => return Some(1),
+            Some(_) if prefix.len() >= MIN_SUBSTRING_LEN => substring_rank = Some(2),
+            Some(_) => {}
+        }
+    }
+    substring_rank
+}
+
+/// The state of the completion popup: the original line, the candidates and the selection.
+#[derive(Debug, Clone)]
+pub struct CompletionMenu {
+    line: String,
+    cursor: usize,
+    completion: Completion,
+    /// The index of the selected candidate, or `None` to keep the original text.
+    selected: Option<usize>,
+}
+
+impl CompletionMenu {
+    /// Creates a menu with no selection.
+    pub fn new(line: &str, cursor: usize, completion: Completion) -> Self {
+        CompletionMenu { line: line.to_string(), cursor: line.floor_char_boundary(cursor), completion, selected: None }
+    }
+
+    pub fn candidates(&self) -> &[Candidate] {
+        &self.completion.candidates
+    }
+
+    pub fn selected_index(&self) -> Option<usize> {
+        self.selected
+    }
+
+    pub fn selected(&self) -> Option<&Candidate> {
+        self.completion.candidates.get(self.selected?)
+    }
+
+    /// Selects the next candidate, wrapping around.
+    pub fn next(&mut self) -> Option<&Candidate> {
+        let count = self.candidates().len();
+        self.selected = self.selected.map_or(0, |index| index + 1).checked_rem(count);
+        self.selected()
+    }
+
+    /// Selects the previous candidate, wrapping around.
+    pub fn previous(&mut self) -> Option<&Candidate> {
+        let count = self.candidates().len();
+        self.selected = self.selected.filter(|index| *index > 0).unwrap_or(count).checked_sub(1);
+        self.selected()
+    }
+
+    /// Returns the line with the selected candidate inserted and the cursor offset after it, or the
+    /// original line and cursor if nothing is selected.
+    pub fn apply(&self) -> (String, usize) {
+        let Completion { start, end, .. } = self.completion;
+        match (self.selected(), self.line.get(..start), self.line.get(end..)) {
+            (Some(candidate), Some(before), Some(after)) => {
+                (format!("{before}{}{after}", candidate.text), start + candidate.text.len())
+            }
+            _ => (self.line.clone(), self.cursor),
+        }
+    }
+
+    /// Clears the selection and returns the original line and cursor.
+    pub fn revert(&mut self) -> (String, usize) {
+        self.selected = None;
+        self.apply()
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,178 @@
+//! Scrollback entries: messages, notices, errors, command output and gaps.
+
+use crate::full::text::json::{self, HighlightedText};
+use hubbub_console::render;
+use hubbub_client::Message;
+use hubbub_shared::encoding::json as wire;
+use hubbub_shared::message::TRANSIENT_SEQ;
+use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use serde_json::value::{to_raw_value, RawValue};
+use std::borrow::Cow;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// Minimum size of a JSON payload whose highlighted text is cached, because formatting it costs
+/// more than drawing it.
+const JSON_CACHE_MIN_BYTES: usize = 2 << 10;
+
+/// Maximum displayed size of a title, and of all tags and links together.
+const MAX_AFFIX_BYTES: usize = 2 << 10;
+
+/// Approximate size of an entry in bytes, excluding its strings.
+const ENTRY_OVERHEAD: usize = size_of::<Entry>() + 48;
+
+/// An item in the scrollback.
+#[derive(Debug, Clone)]
+pub struct Entry {
+    /// Unique within the scrollback and increasing in insertion order. Fetched history is inserted
+    /// out of order.
+    pub id: u64,
+    /// Unix milliseconds: the hub's time for a message, otherwise the local time.
+    pub timestamp: i64,
+    pub kind: EntryKind,
+    /// Whether the entry is expanded rather than folded.
+    pub expanded: bool,
+}
+
+/// The content of an [`Entry`].
+#[derive(Debug, Clone)]
+pub enum EntryKind {
+    Message(ChatMessage),
+    Notice(Box<str>),
+    Error(Box<str>),
+    /// Multi-line command output.
+    Reply(Box<str>),
+    /// A description of missing messages.
+    Gap(Box<str>),
+}
+
+/// A channel message or direct message, prepared for display.
+#[derive(Debug, Clone)]
+pub struct ChatMessage {
+    /// The sender's name.
+    pub from: Box<str>,
+    /// The payload as received.
+    pub data: Box<RawValue>,
+    /// The channel name, set only in conversations for a wildcard pattern.
+    pub channel: Option<Box<str>>,
+    /// The origin and sequence number, used for deduplication. `None` for direct and transient
+    /// messages.
+    pub origin_seq: Option<(Box<str>, u64)>,
+    /// Whether the user sent it.
+    pub own: bool,
+    /// Whether the message mentions the user or has a high priority.
+    pub mention: bool,
+    /// The notification priority, from 1 to 5.
+    pub priority: u8,
+    /// The title, displayed before the payload.
+    pub prefix: Box<str>,
+    /// Tags and links, displayed after the payload.
+    pub suffix: Box<str>,
+    pub json_cache: JsonCache,
+}
+
+/// The most recent rendering of a large JSON payload, and whether it is the expanded form.
+pub type JsonCache = RefCell<Option<(bool, Rc<HighlightedText>)>>;
+
+impl Entry {
+    /// Returns the approximate memory usage in bytes.
+    pub fn size(&self) -> usize {
+        ENTRY_OVERHEAD
+            + match &self.kind {
+                EntryKind::Message(message) => {
+                    message.from.len() + message.data.get().len() + message.prefix.len() + message.suffix.len()
+                }
+                EntryKind::Notice(text) | EntryKind::Error(text) | EntryKind::Reply(text) | EntryKind::Gap(text) => text.len(),
+            }
+    }
+
+    /// Returns the unstyled text, for searching and copying.
+    pub fn plain_text(&self) -> Cow<'_, str> {
+        match &self.kind {
+            EntryKind::Message(message) => {
+                let text = message.text();
+                match text.strip_prefix(ACTION_PREFIX) {
+                    Some(action) => Cow::Owned(format!("* {} {action}", message.from)),
+                    None => Cow::Owned(format!("{}: {}{text}{}", message.from, message.prefix, message.suffix)),
+                }
+            }
+            EntryKind::Notice(text) | EntryKind::Gap(text) => Cow::Owned(format!("* {text}")),
+            EntryKind::Error(text) => Cow::Owned(format!("! {text}")),
+            EntryKind::Reply(text) => Cow::Borrowed(text),
+        }
+    }
+}
+
+/// The prefix that marks a message as an action (XEP-0245).
+pub const ACTION_PREFIX: &str = "/me ";
+
+impl ChatMessage {
+    /// Creates a message without notification metadata.
+    pub fn new(from: impl Into<Box<str>>, data: Box<RawValue>) -> ChatMessage {
+        ChatMessage {
+            from: from.into(),
+            data,
+            channel: None,
+            origin_seq: None,
+            own: false,
+            mention: false,
+            priority: DEFAULT_PRIORITY,
+            prefix: "".into(),
+            suffix: "".into(),
+            json_cache: JsonCache::default(),
+        }
+    }
+
+    /// Converts a channel message, extracting its title, tags and links.
+    pub fn from_message(message: Message) -> ChatMessage {
+        let notification = message.notification();
+        let prefix = notification.title.map(|title| format!("{}: ", truncate_affix(&title))).unwrap_or_default();
+        let tags = notification.tags.iter().map(|tag| format!(" #{tag}"));
+        let file = notification.attachment.iter().map(|file| render::attachment(file, &message));
+        let suffix: String = tags.chain(file).chain(notification.click.map(|url| format!(" {url}"))).collect();
+        let summary = render::binary_summary(&message).and_then(|text| to_raw_value(&text).ok());
+        ChatMessage {
+            priority: notification.priority.unwrap_or(DEFAULT_PRIORITY),
+            prefix: prefix.into(),
+            suffix: truncate_affix(&suffix).into(),
+            origin_seq: (message.seq != TRANSIENT_SEQ).then(|| (message.origin.into(), message.seq)),
+            ..ChatMessage::new(message.from, summary.unwrap_or(message.data))
+        }
+    }
+
+    /// Returns the payload as syntax-highlighted JSON.
+    pub fn highlighted_json(&self, expanded: bool) -> Rc<HighlightedText> {
+        let raw = self.data.get();
+        if let Some((_, highlighted)) = self.json_cache.borrow().as_ref().filter(|(cached_expanded, _)| *cached_expanded == expanded) {
+            return highlighted.clone();
+        }
+        let highlighted = Rc::new(if expanded { json::expanded(raw) } else { json::folded(raw) });
+        if raw.len() >= JSON_CACHE_MIN_BYTES {
+            *self.json_cache.borrow_mut() = Some((expanded, highlighted.clone()));
+        }
+        highlighted
+    }
+
+    /// Returns the payload as text: the value of a JSON string, or any other JSON verbatim.
+    pub fn text(&self) -> Cow<'_, str> {
+        wire::parse_string(self.data.get()).unwrap_or(Cow::Borrowed(self.data.get()))
+    }
+}
+
+/// Truncates `text` to [`MAX_AFFIX_BYTES`].
+fn truncate_affix(text: &str) -> &str {
+    &text[..text.floor_char_boundary(MAX_AFFIX_BYTES)]
+}
+
+/// Encodes `text` as a JSON string payload.
+pub fn text_payload(text: &str) -> Box<RawValue> {
+    let mut raw = Vec::with_capacity(text.len() + 2);
+    hubbub_shared::encoding::escape::push_json_string(text, &mut raw);
+    let raw = String::from_utf8(raw).expect("escaping preserves UTF-8");
+    RawValue::from_string(raw).expect("an escaped string is valid JSON")
+}
+
+/// Parses an RFC 3339 timestamp into Unix milliseconds, or returns 0 if it is invalid.
+pub fn parse_timestamp(rfc3339: &str) -> i64 {
+    chrono::DateTime::parse_from_rfc3339(rfc3339).map(|time| time.timestamp_millis()).unwrap_or_default()
+}

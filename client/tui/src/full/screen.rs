@@ -1,0 +1,237 @@
+//! Exclusive access to the terminal device.
+//!
+//! The terminal is switched to raw mode and the alternate screen on startup, and restored on exit,
+//! even after a signal or panic.
+
+use super::app::App;
+use super::text::sanitize::sanitize_line;
+use super::view;
+use crossterm::clipboard::CopyToClipboard;
+use crossterm::event::{
+    DisableBracketedPaste, DisableFocusChange, DisableMouseCapture, EnableBracketedPaste, EnableFocusChange,
+    EnableMouseCapture,
+};
+use crossterm::terminal::{
+    disable_raw_mode, enable_raw_mode, BeginSynchronizedUpdate, EndSynchronizedUpdate, EnterAlternateScreen,
+    LeaveAlternateScreen, SetTitle,
+};
+use crossterm::{cursor, execute, queue, Command};
+use ratatui::backend::CrosstermBackend;
+use ratatui::layout::{Position, Rect};
+use ratatui::Terminal;
+use std::fmt;
+use std::io::{self, BufWriter, Stdout, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Once;
+
+/// Size of the write buffer: enough for one frame of a large screen.
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// Whether the terminal is in raw mode and still needs to be restored.
+static ACTIVE: AtomicBool = AtomicBool::new(false);
+static PANIC_HOOK: Once = Once::new();
+
+/// Optional terminal features.
+#[derive(Debug, Clone, Copy)]
+pub struct ScreenOptions {
+    /// Whether to capture mouse events.
+    pub mouse: bool,
+    /// Whether to set the window title.
+    pub title: bool,
+}
+
+/// The terminal in full-screen mode. Dropping it restores the terminal.
+pub struct Screen {
+    terminal: Terminal<CrosstermBackend<BufWriter<Stdout>>>,
+    options: ScreenOptions,
+    title: String,
+    needs_full_redraw: bool,
+}
+
+impl Screen {
+    /// Enters full-screen mode and installs a panic hook that restores the terminal.
+    pub fn open(options: ScreenOptions) -> io::Result<Screen> {
+        PANIC_HOOK.call_once(|| {
+            let previous_hook = std::panic::take_hook();
+            std::panic::set_hook(Box::new(move |panic| {
+                restore_terminal();
+                previous_hook(panic);
+            }));
+        });
+        enter_full_screen(options)?;
+        let backend = CrosstermBackend::new(BufWriter::with_capacity(BUFFER_BYTES, io::stdout()));
+        let terminal = Terminal::new(backend).inspect_err(|_| restore_terminal())?;
+        Ok(Screen { terminal, options, title: String::new(), needs_full_redraw: false })
+    }
+
+    /// Renders one frame and updates the window title.
+    pub fn draw(&mut self, app: &mut App) -> io::Result<()> {
+        queue!(self.terminal.backend_mut(), BeginSynchronizedUpdate)?;
+        if std::mem::take(&mut self.needs_full_redraw) {
+            // Resize instead of `clear`, which queries the cursor position; the event stream would
+            // consume the response.
+            let size = self.terminal.size()?;
+            self.terminal.resize(Rect::from((Position::ORIGIN, size)))?;
+        }
+
+        let mut layout = None;
+        self.terminal.draw(|frame| layout = Some(view::draw(app, frame)))?;
+        execute!(self.terminal.backend_mut(), EndSynchronizedUpdate)?;
+        if let Some(layout) = layout {
+            app.last_frame = layout;
+        }
+
+        let title = sanitize_line(&app.title()).into_owned();
+        if self.options.title && title != self.title {
+            execute!(self.terminal.backend_mut(), SetTitle(&title))?;
+            self.title = title;
+        }
+        Ok(())
+    }
+
+    pub fn ring_bell(&mut self) -> io::Result<()> {
+        execute!(self.terminal.backend_mut(), Bell)
+    }
+
+    /// Copies a text to the clipboard, if the terminal allows it (OSC 52).
+    pub fn copy(&mut self, text: &str) -> io::Result<()> {
+        execute!(self.terminal.backend_mut(), CopyToClipboard::to_clipboard_from(text))
+    }
+
+    /// Enables mouse capture if configured, or disables it so that the terminal's own selection
+    /// works.
+    pub fn set_mouse_capture(&mut self, on: bool) -> io::Result<()> {
+        if on && self.options.mouse {
+            execute!(self.terminal.backend_mut(), EnableMouseCapture)
+        } else {
+            execute!(self.terminal.backend_mut(), DisableMouseCapture)
+        }
+    }
+
+    /// Makes the next frame a full redraw.
+    pub fn invalidate(&mut self) {
+        self.needs_full_redraw = true;
+    }
+
+    /// Restores the terminal and stops the process, then re-enters full-screen mode when it is
+    /// continued.
+    pub fn suspend(&mut self) -> io::Result<()> {
+        restore_terminal();
+        let pid = rustix::process::getpid();
+        rustix::process::kill_process(pid, rustix::process::Signal::TSTP)?;
+        enter_full_screen(self.options)?;
+        self.title.clear();
+        self.invalidate();
+        Ok(())
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        restore_terminal();
+    }
+}
+
+fn enter_full_screen(options: ScreenOptions) -> io::Result<()> {
+    enable_raw_mode()?;
+    ACTIVE.store(true, Ordering::SeqCst);
+    let mut out = io::stdout();
+    let result = execute!(out, PushTitle, EnterAlternateScreen, EnableBracketedPaste, EnableFocusChange)
+        .and_then(|()| if options.mouse { execute!(out, EnableMouseCapture) } else { Ok(()) });
+    result.inspect_err(|_| restore_terminal())
+}
+
+/// Leaves raw mode and exits the process without writing to the terminal, which may be blocked.
+pub fn force_exit() -> ! {
+    if ACTIVE.swap(false, Ordering::SeqCst) {
+        let _ = disable_raw_mode();
+    }
+    std::process::exit(hubbub_console::exit::Exit::NoConnection as i32)
+}
+
+/// Restores the terminal. Idempotent.
+fn restore_terminal() {
+    if !ACTIVE.swap(false, Ordering::SeqCst) {
+        return;
+    }
+    // Use separate calls, so that one failure does not skip the rest.
+    let mut out = io::stdout();
+    let _ = execute!(out, EndSynchronizedUpdate, DisableMouseCapture);
+    let _ = execute!(out, DisableFocusChange, DisableBracketedPaste);
+    let _ = execute!(out, LeaveAlternateScreen, cursor::Show, PopTitle);
+    let _ = disable_raw_mode();
+    let _ = out.flush();
+}
+
+/// The BEL control character.
+struct Bell;
+/// Pushes the window title onto the terminal's title stack (XTWINOPS 22).
+struct PushTitle;
+/// Pops the window title from that stack (XTWINOPS 23).
+struct PopTitle;
+
+macro_rules! sequence {
+    ($($name:ident $bytes:literal)*) => {$(
+        impl Command for $name {
+            fn write_ansi(&self, out: &mut impl fmt::Write) -> fmt::Result {
+                out.write_str($bytes)
+            }
+        }
+    )*};
+}
+sequence! {
+    Bell "\x07"
+    PushTitle "\x1b[22;0t"
+    PopTitle "\x1b[23;0t"
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use portable_pty::{native_pty_system, CommandBuilder, PtySize};
+    use std::io::Read;
+
+    /// The environment variable that makes [`panicking_child`] panic.
+    const CHILD_ENV: &str = "HUBBUB_TEST_PANIC_IN_TERMINAL";
+
+    #[test]
+    fn panic_restores_terminal() {
+        let pair = native_pty_system().openpty(PtySize::default()).unwrap();
+        let mut command = CommandBuilder::new(std::env::current_exe().unwrap());
+        // Test names omit the crate name.
+        let (_, module) = module_path!().split_once("::").unwrap();
+        command.args(["--exact", format!("{module}::panicking_child").as_str(), "--nocapture"]);
+        command.env(CHILD_ENV, "1");
+        let mut child = pair.slave.spawn_command(command).unwrap();
+        drop(pair.slave);
+
+        let mut output = pair.master.try_clone_reader().unwrap();
+        let (mut written, mut chunk) = (Vec::new(), [0; 4096]);
+        // On Linux, reading from a closed pseudo-terminal fails instead of returning end of file.
+        while let Ok(n @ 1..) = output.read(&mut chunk) {
+            written.extend_from_slice(&chunk[..n]);
+        }
+        assert!(!child.wait().unwrap().success());
+
+        let written = String::from_utf8_lossy(&written);
+        let offset_of = |part: &str| written.find(part).unwrap_or_else(|| panic!("no {part:?} in {written:?}"));
+        let (entered, restored) = (offset_of("\x1b[?1049h"), offset_of("\x1b[?1049l"));
+        let reported = offset_of("intentional panic");
+        assert!(entered < restored && restored < reported, "the panic message must follow the restore: {written:?}");
+        for part in ["\x1b[?2004l", "\x1b[?1004l", "\x1b[?1000l", "\x1b[?25h", "\x1b[23;0t"] {
+            offset_of(part);
+        }
+        let flags = format!("{:?}", pair.master.get_termios().unwrap().local_flags);
+        assert!(flags.contains("ICANON") && flags.contains("ECHO"), "{flags}");
+    }
+
+    /// Does nothing unless spawned by [`panic_restores_terminal`].
+    #[test]
+    fn panicking_child() {
+        if std::env::var_os(CHILD_ENV).is_some() {
+            let _screen = Screen::open(ScreenOptions { mouse: true, title: true }).unwrap();
+            panic!("intentional panic");
+        }
+    }
+}

@@ -1,0 +1,335 @@
+//! Lays out scrollback entries as styled rows of a given width.
+//!
+//! All untrusted text is sanitized here, so the rows can be drawn without further checks.
+
+use crate::full::model::entry::{Entry, ChatMessage, EntryKind, ACTION_PREFIX};
+use crate::full::text::json::{self, Highlight};
+use crate::full::text::mention::find_ignore_case;
+use crate::full::text::sanitize::{cells, truncate, sanitize, sanitize_line, width};
+use crate::full::config::theme::Theme;
+use crate::full::text::wrap::wrap;
+use chrono::{DateTime, Local, NaiveDateTime};
+use hubbub_shared::message::notification::DEFAULT_PRIORITY;
+use ratatui::style::{Modifier, Style};
+use std::borrow::Cow;
+use std::ops::Range;
+
+/// Maximum height of a folded entry.
+const MAX_FOLDED_ROWS: usize = 12;
+/// Maximum height of an expanded entry. Copy mode is not subject to this limit.
+const MAX_EXPANDED_ROWS: usize = 1_000;
+/// Maximum amount of text laid out for a folded entry; more than its rows can hold.
+const MAX_FOLDED_BYTES: usize = 16 << 10;
+/// Maximum amount of text laid out for an expanded entry.
+const MAX_EXPANDED_BYTES: usize = 256 << 10;
+/// Minimum width at which sender names are aligned in a column of their own.
+const WIDE_LAYOUT_COLUMNS: usize = 56;
+/// Width of the sender column.
+const NAME_COLUMNS: usize = 12;
+/// Indentation of continuation rows when there is no sender column.
+const INDENT: usize = 2;
+
+/// Parameters for laying out entries.
+#[derive(Clone)]
+pub struct LayoutOptions<'a> {
+    /// The available width in columns.
+    pub width: usize,
+    pub theme: &'a Theme,
+    /// The `strftime` format of timestamps.
+    pub time_format: &'a str,
+    /// Converts Unix milliseconds to local time.
+    pub clock: fn(i64) -> NaiveDateTime,
+    /// The search text to highlight.
+    pub search: Option<&'a str>,
+    /// The name of the key that expands entries, for hints.
+    pub expand_key: String,
+}
+
+/// A span of text with a single style.
+pub type Segment = (String, Style);
+
+/// One screen row of a conversation.
+#[derive(Debug, Clone, Default)]
+pub struct Row {
+    pub segments: Vec<Segment>,
+    /// The ID of the entry that the row belongs to.
+    pub entry_id: Option<u64>,
+}
+
+/// Converts Unix milliseconds to the system's local time.
+pub fn local_clock(millis: i64) -> NaiveDateTime {
+    let utc = DateTime::from_timestamp_millis(millis).unwrap_or_default();
+    utc.with_timezone(&Local).naive_local()
+}
+
+/// Lays out `entry`, preceded by a date separator unless `previous` is from the same day.
+pub fn layout_entry(entry: &Entry, previous: Option<&Entry>, options: &LayoutOptions<'_>) -> Vec<Row> {
+    let mut rows = Vec::new();
+    let day = |entry: &Entry| (options.clock)(entry.timestamp).date();
+    if previous.is_none_or(|previous| day(previous) != day(entry)) {
+        let date = day(entry).format("%a %d %b %Y").to_string();
+        rows.push(rule(&date, options.theme.dim, options.width));
+    }
+    match &entry.kind {
+        EntryKind::Message(message) => push_message(message, entry, options, &mut rows),
+        EntryKind::Notice(text) => {
+            push_block(("*", options.theme.notice), text, options.theme.notice, entry, options, &mut rows)
+        }
+        EntryKind::Error(text) => push_block(("!", options.theme.error), text, options.theme.error, entry, options, &mut rows),
+        EntryKind::Reply(text) => push_block(("", options.theme.dim), text, options.theme.text, entry, options, &mut rows),
+        EntryKind::Gap(label) => rows.push(rule(label, options.theme.gap, options.width)),
+    }
+    for row in &mut rows {
+        row.entry_id = Some(entry.id);
+    }
+    rows
+}
+
+/// Returns a horizontal rule that contains `label`.
+pub fn rule(label: &str, style: Style, columns: usize) -> Row {
+    let label = truncate(&sanitize_line(label), columns.saturating_sub(6)).into_owned();
+    let left = 3.min(columns);
+    let mut line = format!("{} {label} ", "─".repeat(left));
+    let used = width(&line);
+    line.push_str(&"─".repeat(columns.saturating_sub(used)));
+    Row { segments: vec![(truncate(&line, columns).into_owned(), style)], entry_id: None }
+}
+
+fn push_message(message: &ChatMessage, entry: &Entry, options: &LayoutOptions<'_>, rows: &mut Vec<Row>) {
+    let name_style = if message.own { options.theme.own } else { options.theme.name(&message.from) };
+    let text_style = match message.priority {
+        ..=DEFAULT_PRIORITY if message.mention => options.theme.mention,
+        priority => options.theme.priority(priority),
+    };
+
+    let mut body = message_body(message, entry.expanded, options.theme);
+    let mut head = Head { name: sanitize_line(&message.from).into_owned(), name_style };
+    if !json::is_structured(message.data.get()) && body.text.starts_with(ACTION_PREFIX) {
+        body.text.replace_range(..ACTION_PREFIX.len(), &format!("{} ", head.name));
+        body.spans.insert(0, (0..head.name.len(), name_style));
+        head = Head { name: "*".to_owned(), name_style: options.theme.notice };
+    }
+
+    if !message.prefix.is_empty() {
+        body.prepend(&sanitize_line(&message.prefix), text_style.add_modifier(Modifier::BOLD));
+    }
+    if let Some(channel) = &message.channel {
+        body.prepend(&format!("[{}] ", sanitize_line(channel)), options.theme.dim);
+    }
+    // Omit the suffix if the text was truncated.
+    if !message.suffix.is_empty() && body.truncated_bytes == 0 {
+        let end = body.text.len();
+        body.text.push_str(&sanitize_line(&message.suffix));
+        body.spans.push((end..body.text.len(), options.theme.dim));
+    }
+    push_rows(&head, &body, text_style, entry, options, rows);
+}
+
+fn push_block(
+    (marker, marker_style): (&str, Style),
+    text: &str,
+    style: Style,
+    entry: &Entry,
+    options: &LayoutOptions<'_>,
+    rows: &mut Vec<Row>,
+) {
+    let head = Head { name: marker.to_owned(), name_style: marker_style };
+    let body = Body { text: sanitize(trim_end(text)).into_owned(), spans: Vec::new(), truncated_bytes: 0 };
+    // Notices, errors and command output are never folded.
+    let entry = Entry { expanded: true, kind: EntryKind::Notice("".into()), ..*entry };
+    push_rows(&head, &body, style, &entry, options, rows);
+}
+
+fn trim_end(text: &str) -> &str {
+    text.trim_end_matches('\n')
+}
+
+/// The sender name or marker in the first row of an entry.
+struct Head {
+    name: String,
+    name_style: Style,
+}
+
+/// Sanitized text with styled ranges.
+struct Body {
+    text: String,
+    spans: Vec<(Range<usize>, Style)>,
+    /// The number of bytes omitted from the end.
+    truncated_bytes: usize,
+}
+
+impl Body {
+    /// Prepends styled text.
+    fn prepend(&mut self, prefix: &str, style: Style) {
+        for (range, _) in &mut self.spans {
+            *range = range.start + prefix.len()..range.end + prefix.len();
+        }
+        self.spans.insert(0, (0..prefix.len(), style));
+        self.text.insert_str(0, prefix);
+    }
+}
+
+fn message_body(message: &ChatMessage, expanded: bool, theme: &Theme) -> Body {
+    let raw = message.data.get();
+    if json::is_structured(raw) {
+        let highlighted = message.highlighted_json(expanded);
+        let style = |token| match token {
+            Highlight::Key => theme.json_key,
+            Highlight::String => theme.json_string,
+            Highlight::Number => theme.json_number,
+            Highlight::Literal => theme.json_literal,
+            Highlight::Punctuation => theme.json_punctuation,
+        };
+        let end = floor_boundary(&highlighted.text, MAX_EXPANDED_BYTES);
+        let spans = highlighted.spans.iter().take_while(|(range, _)| range.start < end);
+        let spans = spans.map(|(range, token)| (range.clone(), style(*token))).collect();
+        return Body { text: highlighted.text[..end].to_owned(), spans, truncated_bytes: highlighted.text.len() - end };
+    }
+
+    let text = message.text();
+    let max_bytes = if expanded { MAX_EXPANDED_BYTES } else { MAX_FOLDED_BYTES };
+    let end = floor_boundary(&text, max_bytes);
+    Body { text: sanitize(&text[..end]).into_owned(), spans: Vec::new(), truncated_bytes: text.len() - end }
+}
+
+fn floor_boundary(text: &str, max_bytes: usize) -> usize {
+    (0..=max_bytes.min(text.len())).rev().find(|&offset| text.is_char_boundary(offset)).unwrap_or(0)
+}
+
+fn push_rows(head: &Head, body: &Body, style: Style, entry: &Entry, options: &LayoutOptions<'_>, rows: &mut Vec<Row>) {
+    let time = (options.clock)(entry.timestamp).format(options.time_format).to_string();
+    let (first, rest) = gutters(head, &time, options);
+    let columns = |gutter: &[Segment]| gutter.iter().map(|(text, _)| width(text)).sum::<usize>();
+    let available = |gutter: &[Segment]| options.width.saturating_sub(columns(gutter)).max(1);
+    let ranges = wrap(&body.text, available(&first), available(&rest));
+    let max_rows = if entry.expanded { MAX_EXPANDED_ROWS } else { MAX_FOLDED_ROWS };
+    let visible = if ranges.len() > max_rows { max_rows - 1 } else { ranges.len() };
+    let matches = search_matches(&body.text, options);
+
+    for (index, range) in ranges.iter().take(visible).enumerate() {
+        let mut segments = if index == 0 { first.clone() } else { rest.clone() };
+        push_segments(&body.text, range.clone(), style, &body.spans, (&matches, options.theme.search_match), &mut segments);
+        rows.push(Row { segments, entry_id: None });
+    }
+
+    let hidden = ranges.len() - visible;
+    if hidden > 0 || body.truncated_bytes > 0 {
+        let hint = match (hidden, body.truncated_bytes, entry.expanded) {
+            (_, 0, false) => format!("… {hidden} more rows ({} to expand)", options.expand_key),
+            (_, truncated_bytes, false) => format!("… at least {truncated_bytes} more bytes ({} to expand)", options.expand_key),
+            (_, truncated_bytes, true) => format!("… {hidden} more rows and {truncated_bytes} bytes (use copy mode for the full text)"),
+        };
+        let mut segments = rest;
+        let available = available(&segments);
+        segments.push((truncate(&hint, available).into_owned(), options.theme.dim));
+        rows.push(Row { segments, entry_id: None });
+    }
+}
+
+/// Returns the left margin of the first row and that of the continuation rows.
+fn gutters(head: &Head, time: &str, options: &LayoutOptions<'_>) -> (Vec<Segment>, Vec<Segment>) {
+    let (dim, plain) = (options.theme.dim, options.theme.text);
+    let name = truncate(&head.name, NAME_COLUMNS).into_owned();
+    // Entries without a sender or marker do not need the sender column.
+    if options.width >= WIDE_LAYOUT_COLUMNS && !name.is_empty() {
+        let pad = " ".repeat(NAME_COLUMNS.saturating_sub(width(&name)));
+        let first = vec![
+            (format!("{time} "), options.theme.time),
+            (pad, plain),
+            (name, head.name_style),
+            (" │ ".to_owned(), dim),
+        ];
+        let blank = " ".repeat(width(time) + 1 + NAME_COLUMNS);
+        return (first, vec![(blank, plain), (" │ ".to_owned(), dim)]);
+    }
+
+    let mut first = Vec::new();
+    if options.width >= 30 {
+        first.push((format!("{time} "), options.theme.time));
+    }
+    if !name.is_empty() {
+        first.push((name, head.name_style));
+        first.push((" ".to_owned(), plain));
+    }
+    (first, vec![(" ".repeat(INDENT.min(options.width / 4)), plain)])
+}
+
+/// Returns the byte ranges of `text` that match the search.
+fn search_matches(text: &str, options: &LayoutOptions<'_>) -> Vec<Range<usize>> {
+    let Some(needle) = options.search.filter(|needle| !needle.is_empty()) else { return Vec::new() };
+    let (mut ranges, mut from) = (Vec::new(), 0);
+    while let Some(start) = find_ignore_case(text, needle, from) {
+        from = start + needle.len();
+        // Ignore byte matches that start or end inside a character.
+        if text.is_char_boundary(start) && text.is_char_boundary(from) {
+            ranges.push(start..from);
+        }
+    }
+    ranges
+}
+
+/// Appends `range` of `text` as segments, layering the styles of `spans` and then of search matches
+/// over `base_style`.
+fn push_segments(
+    text: &str,
+    range: Range<usize>,
+    base_style: Style,
+    spans: &[(Range<usize>, Style)],
+    (matches, match_style): (&[Range<usize>], Style),
+    segments: &mut Vec<Segment>,
+) {
+    let mut pos = range.start;
+    while pos < range.end {
+        let span = spans.get(spans.partition_point(|(span, _)| span.end <= pos));
+        let hit = matches.get(matches.partition_point(|hit| hit.end <= pos));
+        let mut end = range.end;
+        let mut style = base_style;
+        if let Some((span, span_style)) = span {
+            end = end.min(if span.start > pos { span.start } else { span.end });
+            style = if span.start <= pos { base_style.patch(*span_style) } else { style };
+        }
+        if let Some(hit) = hit {
+            end = end.min(if hit.start > pos { hit.start } else { hit.end });
+        }
+        segments.push((text[pos..end].to_owned(), style));
+        if hit.is_some_and(|hit| hit.start <= pos) {
+            if let Some(last) = segments.last_mut() {
+                last.1 = last.1.patch(match_style);
+            }
+        }
+        pos = end;
+    }
+}
+
+/// Draws `segments` starting at `(x, y)`, clipped at column `end`. Wide characters occupy two
+/// cells.
+pub fn draw_segments(segments: &[Segment], buffer: &mut ratatui::buffer::Buffer, (x, y): (u16, u16), end: u16) {
+    let mut x = x;
+    for (text, style) in segments {
+        for (symbol, columns) in cells(text) {
+            if columns == 0 || x.saturating_add(columns) > end {
+                if columns == 0 {
+                    continue;
+                }
+                return;
+            }
+            if let Some(cell) = buffer.cell_mut((x, y)) {
+                cell.set_symbol(symbol).set_style(*style);
+            }
+            if columns == 2 {
+                if let Some(cell) = buffer.cell_mut((x + 1, y)) {
+                    cell.reset();
+                    cell.set_style(*style);
+                }
+            }
+            x += columns;
+        }
+    }
+}
+
+/// Pads or truncates `text` to exactly `columns` columns.
+pub fn fit(text: &str, columns: usize) -> String {
+    let text: Cow<'_, str> = truncate(text, columns);
+    let pad = columns.saturating_sub(width(&text));
+    format!("{text}{}", " ".repeat(pad))
+}

@@ -1,0 +1,112 @@
+//! The title bar and the message pane.
+
+use crate::full::app::{App, Mode};
+use crate::full::model::conversation::{Conversation, ConversationKind};
+use super::layout::{draw_segments, fit, rule, Row};
+use crate::full::text::sanitize::{sanitize_line, width};
+use ratatui::buffer::Buffer;
+use ratatui::layout::Rect;
+use ratatui::style::Modifier;
+
+/// Draws the title bar with the conversation's name and topic.
+pub fn draw_title(app: &App, buffer: &mut Buffer, area: Rect) {
+    if area.height == 0 {
+        return;
+    }
+    let conversation = app.active();
+    let about = match &conversation.kind {
+        ConversationKind::Hub => format!("notices from the hub; connected to {} as {}", app.identity.server, app.identity.name),
+        ConversationKind::Direct(_) => match &conversation.server {
+            Some(server) => format!("direct messages (on {server})"),
+            None => "direct messages".to_owned(),
+        },
+        ConversationKind::Anonymous => "direct messages from unnamed clients, such as scripts".to_owned(),
+        ConversationKind::Channel(pattern) if pattern.to_channel().is_none() => {
+            "all channels that match this pattern".to_owned()
+        }
+        ConversationKind::Channel(_) => conversation.topic.clone(),
+    };
+
+    let muted = if conversation.muted { " (muted)" } else { "" };
+    let name = format!(" {}{muted} ", sanitize_line(conversation.name()));
+    let rest = usize::from(area.width).saturating_sub(width(&name));
+    let bold = app.theme.title.add_modifier(Modifier::BOLD);
+    let segments = [(name, bold), (fit(&sanitize_line(&about), rest), app.theme.title)];
+    draw_segments(&segments, buffer, (area.x, area.y), area.right());
+}
+
+/// Draws the messages, aligned to the bottom, and returns the ID of the entry in each row.
+pub fn draw_messages(app: &mut App, buffer: &mut Buffer, area: Rect) -> Vec<Option<u64>> {
+    if area.height == 0 || area.width == 0 {
+        return Vec::new();
+    }
+    let height = usize::from(area.height);
+    // Clamp the scroll position, because a larger screen may now reach the newest entry.
+    if matches!(app.mode, Mode::Typing) && !app.active().scroll.is_following() {
+        let options = app.layout_options(usize::from(area.width));
+        let position = app.active().scroll.scrolled(0, &app.active().scrollback, &options, height);
+        app.active_mut().scroll = position;
+    }
+
+    // Record this frame first, so that the indicator includes the messages it skips.
+    let visible = app.active().scroll.visible_rows(&app.active().scrollback, &app.layout_options(usize::from(area.width)), height);
+    let mut entries: Vec<u64> = visible.iter().filter_map(|row| row.entry_id).collect();
+    entries.dedup();
+    app.active_mut().record_frame(entries.len());
+
+    let conversation = app.active();
+    let indicator = scroll_indicator(conversation).filter(|_| height > 1);
+    let message_rows = height - usize::from(indicator.is_some());
+    let mut rows = visible;
+    rows.drain(..rows.len().saturating_sub(message_rows));
+    insert_unread_separator(app, conversation, &mut rows, area, message_rows);
+
+    let selection = app.selected_range();
+    let top = message_rows - rows.len();
+    let mut row_entries: Vec<Option<u64>> = vec![None; top];
+    for (offset, row) in rows.iter().enumerate() {
+        let y = area.y + u16::try_from(top + offset).unwrap_or(0);
+        draw_segments(&row.segments, buffer, (area.x, y), area.right());
+        let index = row.entry_id.filter(|_| selection.is_some()).and_then(|id| conversation.scrollback.index_of(id));
+        if index.is_some_and(|index| selection.as_ref().is_some_and(|selection| selection.contains(&index))) {
+            buffer.set_style(Rect { y, height: 1, ..area }, app.theme.selected);
+        }
+        row_entries.push(row.entry_id);
+    }
+
+    if let Some(text) = indicator {
+        let y = area.bottom() - 1;
+        let text = fit(&format!(" {text}"), usize::from(area.width));
+        draw_segments(
+            &[(text, app.theme.unread.add_modifier(Modifier::REVERSED))],
+            buffer,
+            (area.x, y),
+            area.right(),
+        );
+    }
+    row_entries.resize(height, None);
+    row_entries
+}
+
+/// Returns the text of the bottom indicator, if messages were skipped or are below the viewport.
+fn scroll_indicator(conversation: &Conversation) -> Option<String> {
+    let below = conversation.scroll.entries_below(&conversation.scrollback);
+    match (conversation.scroll.is_following(), conversation.skipped, below) {
+        (true, 0, _) | (false, 0, 0) => None,
+        (true, 1, _) => Some("1 message skipped, press End".to_owned()),
+        (true, n, _) => Some(format!("{n} messages skipped, press End")),
+        (false, _, 1) => Some("1 newer message, press End".to_owned()),
+        (false, _, n) => Some(format!("{n} newer messages, press End")),
+    }
+}
+
+/// Inserts a "new" separator above the first unread row.
+fn insert_unread_separator(app: &App, conversation: &Conversation, rows: &mut Vec<Row>, area: Rect, height: usize) {
+    let Some(last_read) = conversation.last_read.filter(|_| !matches!(app.mode, Mode::Copy(_))) else { return };
+    let first_new = rows.iter().position(|row| row.entry_id.is_some_and(|id| id > last_read));
+    let Some(index) = first_new.filter(|index| *index > 0) else { return };
+    rows.insert(index, rule("new", app.theme.unread, usize::from(area.width)));
+    if rows.len() > height {
+        rows.remove(0);
+    }
+}

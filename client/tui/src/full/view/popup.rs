@@ -1,0 +1,219 @@
+//! Popups: the completion menu, pickers, key help and send confirmation.
+
+use crate::full::app::{App, SendConfirmation, Mode};
+use crate::full::input::completion::Candidate;
+use crate::full::input::keys::KeyContext;
+use super::layout::{draw_segments, fit, Segment};
+use crate::full::input::picker::Picker;
+use crate::full::text::sanitize::{truncate, sanitize_line, width};
+use crate::full::text::wrap::wrap;
+use ratatui::buffer::Buffer;
+use ratatui::layout::{Position, Rect};
+use ratatui::style::{Modifier, Style};
+
+/// Maximum number of visible list items.
+const MAX_ROWS: usize = 10;
+/// Maximum width of the help, for readability.
+const HELP_COLUMNS: u16 = 84;
+/// Width of the key column in the help.
+const HELP_KEY_COLUMNS: usize = 24;
+/// Minimum width for placing descriptions beside their keys.
+const HELP_TWO_COLUMN_WIDTH: usize = 60;
+
+/// Draws the open popup, if any, and returns the cursor position if it has a text input. Lists end
+/// just above row `bottom`.
+pub fn draw(app: &App, buffer: &mut Buffer, area: Rect, bottom: u16) -> Option<Position> {
+    match &app.mode {
+        Mode::Typing | Mode::Password(_) | Mode::Search(_) | Mode::Copy(_) => None,
+        Mode::Completion(menu) => {
+            let height = MAX_ROWS.min(usize::from(bottom.saturating_sub(area.y)));
+            let candidates = menu.candidates();
+            let selected = menu.selected_index().unwrap_or(0);
+            let first = selected.saturating_sub(height / 2).min(candidates.len().saturating_sub(height));
+            let visible = candidates.iter().enumerate().skip(first).take(height);
+            let to_row = |(index, candidate): (usize, &Candidate)| {
+                let text = sanitize_line(candidate.text.trim_end()).into_owned();
+                (vec![text, sanitize_line(&candidate.about).into_owned()], Some(index) == menu.selected_index())
+            };
+            draw_list(app, buffer, area, bottom, "", &visible.map(to_row).collect::<Vec<_>>());
+            None
+        }
+        Mode::Switcher(picker) => draw_picker(app, buffer, area, bottom, "go to: ", picker),
+        Mode::HistorySearch(picker) => draw_picker(app, buffer, area, bottom, "history: ", picker),
+        Mode::Help(top) => {
+            draw_help(app, buffer, area, *top);
+            None
+        }
+        Mode::Confirm(confirm) => {
+            draw_confirmation(app, buffer, area, confirm);
+            None
+        }
+    }
+}
+
+fn draw_picker(
+    app: &App,
+    buffer: &mut Buffer,
+    area: Rect,
+    bottom: u16,
+    title: &str,
+    picker: &Picker,
+) -> Option<Position> {
+    let height = MAX_ROWS.min(usize::from(bottom.saturating_sub(area.y)).saturating_sub(1));
+    let rows = picker.rows(height);
+    let rows: Vec<_> = rows.map(|(_, text, selected)| (vec![sanitize_line(text).into_owned()], selected)).collect();
+    let query = format!("{title}{}", sanitize_line(picker.query()));
+    let count = if picker.is_empty() { "  no match".to_owned() } else { format!("  {}", picker.len()) };
+    let popup = draw_list(app, buffer, area, bottom, &format!("{query}{count}"), &rows)?;
+    let x = popup.x.saturating_add(u16::try_from(1 + width(&query)).unwrap_or(0));
+    Some(Position::new(x.min(popup.right().saturating_sub(1)), popup.y))
+}
+
+/// Draws a list that ends just above row `bottom` and returns its area. Each row has one or two
+/// columns and a flag that marks the selection.
+fn draw_list(
+    app: &App,
+    buffer: &mut Buffer,
+    area: Rect,
+    bottom: u16,
+    title: &str,
+    rows: &[(Vec<String>, bool)],
+) -> Option<Rect> {
+    let first_width = rows.iter().map(|(columns, _)| columns.first().map_or(0, |c| width(c))).max().unwrap_or(0);
+    let row_width = |columns: &Vec<String>| first_width + columns.get(1).map_or(0, |c| width(c) + 2);
+    let widest = rows.iter().map(|(columns, _)| row_width(columns)).max().unwrap_or(0).max(width(title)).max(20);
+    // Allow for padding and the right border.
+    let columns = (widest + 3).min(usize::from(area.width));
+    let height = rows.len() + usize::from(!title.is_empty());
+    let height = u16::try_from(height).unwrap_or(0).min(bottom.saturating_sub(area.y));
+    if height == 0 || columns < 3 {
+        return None;
+    }
+
+    let popup =
+        Rect { x: area.x, y: bottom - height, width: u16::try_from(columns).unwrap_or(area.width), height };
+    clear(buffer, popup, app.theme.popup);
+    draw_border(app, buffer, popup.right() - 1, popup);
+    let popup = Rect { width: popup.width - 1, ..popup };
+    let columns = columns - 1;
+
+    let mut y = popup.y;
+    if !title.is_empty() {
+        let bold = app.theme.popup.add_modifier(Modifier::BOLD);
+        draw_segments(&[(format!(" {title}"), bold)], buffer, (popup.x, y), popup.right());
+        y += 1;
+    }
+    for (texts, selected) in rows.iter().take(usize::from(popup.bottom() - y)) {
+        let style = if *selected { app.theme.popup_selected } else { app.theme.popup };
+        let text = match texts.as_slice() {
+            [label] => label.clone(),
+            [label, description, ..] => format!("{}  {description}", fit(label, first_width)),
+            [] => String::new(),
+        };
+        let row = format!(" {}", fit(&text, columns.saturating_sub(1)));
+        draw_segments(&[(row, style)], buffer, (popup.x, y), popup.right());
+        y += 1;
+    }
+    Some(popup)
+}
+
+fn clear(buffer: &mut Buffer, area: Rect, style: Style) {
+    for y in area.top()..area.bottom() {
+        // Blank a wide character that straddles the popup's left edge.
+        if let Some(cell) = area.x.checked_sub(1).and_then(|x| buffer.cell_mut((x, y))) {
+            if width(cell.symbol()) == 2 {
+                cell.set_symbol(" ");
+            }
+        }
+        for x in area.left()..area.right() {
+            if let Some(cell) = buffer.cell_mut((x, y)) {
+                cell.reset();
+                cell.set_style(style);
+            }
+        }
+    }
+}
+
+/// Draws a vertical border, which delimits the popup even without colors.
+fn draw_border(app: &App, buffer: &mut Buffer, x: u16, area: Rect) {
+    for y in area.top()..area.bottom() {
+        if let Some(cell) = buffer.cell_mut((x, y)) {
+            cell.set_symbol("│").set_style(app.theme.popup.patch(app.theme.border));
+        }
+    }
+}
+
+/// Lays out the key help, with one section per context.
+fn help_rows(app: &App, columns: usize) -> Vec<Vec<Segment>> {
+    let (plain, bold) = (app.theme.popup, app.theme.popup.add_modifier(Modifier::BOLD));
+    let mut rows = Vec::new();
+    for context in KeyContext::ALL {
+        rows.push(vec![(format!(" {}", context.heading()), bold)]);
+        for line in app.keymap.help(context) {
+            let keys = line.keys.join(", ");
+            // On narrow screens the descriptions are below the keys.
+            let indent = if columns >= HELP_TWO_COLUMN_WIDTH { HELP_KEY_COLUMNS + 3 } else { 5 };
+            let mut head = fit(&format!("   {keys}"), indent);
+            if columns < HELP_TWO_COLUMN_WIDTH || width(&keys) > HELP_KEY_COLUMNS - 2 {
+                rows.push(vec![(format!("   {keys}"), plain)]);
+                head = " ".repeat(indent);
+            }
+            let text_width = columns.saturating_sub(indent + 1).max(1);
+            for range in wrap(line.about, text_width, text_width) {
+                rows.push(vec![(format!("{head}{}", &line.about[range]), plain)]);
+                head = " ".repeat(indent);
+            }
+        }
+        rows.push(vec![(String::new(), plain)]);
+    }
+    rows
+}
+
+fn draw_help(app: &App, buffer: &mut Buffer, area: Rect, top: usize) {
+    let columns = area.width.min(HELP_COLUMNS);
+    let rows = help_rows(app, usize::from(columns));
+    let popup = centered(area, columns, u16::try_from(rows.len() + 1).unwrap_or(u16::MAX));
+    clear(buffer, popup, app.theme.popup);
+    let title = fit(
+        " Keys: arrows and PageDown scroll, Esc closes; /help lists the commands",
+        usize::from(popup.width),
+    );
+    draw_segments(&[(title, app.theme.popup_selected)], buffer, (popup.x, popup.y), popup.right());
+
+    let height = usize::from(popup.height).saturating_sub(1);
+    let top = top.min(rows.len().saturating_sub(height));
+    for (offset, row) in rows.iter().skip(top).take(height).enumerate() {
+        let y = popup.y + 1 + u16::try_from(offset).unwrap_or(0);
+        draw_segments(row, buffer, (popup.x, y), popup.right());
+    }
+}
+
+fn draw_confirmation(app: &App, buffer: &mut Buffer, area: Rect, confirm: &SendConfirmation) {
+    let to = sanitize_line(app.active().name()).into_owned();
+    let preview: Vec<&str> = confirm.text.lines().take(3).collect();
+    let mut rows = vec![format!(" Send {} lines to {to} as one message?", confirm.line_count)];
+    rows.extend(preview.iter().map(|line| format!("   {}", sanitize_line(line))));
+    if confirm.line_count > preview.len() {
+        rows.push(format!("   … {} more", confirm.line_count - preview.len()));
+    }
+    rows.push(" Enter or y to send, Esc or n to keep editing".to_owned());
+
+    let popup = centered(area, 60, u16::try_from(rows.len()).unwrap_or(1));
+    clear(buffer, popup, app.theme.popup);
+    draw_border(app, buffer, popup.x, popup);
+    draw_border(app, buffer, popup.right() - 1, popup);
+    let popup = Rect { x: popup.x + 1, width: popup.width.saturating_sub(2), ..popup };
+    for (offset, row) in rows.iter().take(usize::from(popup.height)).enumerate() {
+        let bold = offset == 0 || offset + 1 == rows.len();
+        let style = if bold { app.theme.popup.add_modifier(Modifier::BOLD) } else { app.theme.popup };
+        let row = truncate(row, usize::from(popup.width)).into_owned();
+        let y = popup.y + u16::try_from(offset).unwrap_or(0);
+        draw_segments(&[(row, style)], buffer, (popup.x, y), popup.right());
+    }
+}
+
+/// Returns a rectangle of the given size, centered in and clamped to `area`.
+fn centered(area: Rect, width: u16, height: u16) -> Rect {
+    let (width, height) = (width.min(area.width), height.min(area.height));
+    Rect { x: area.x + (area.width - width) / 2, y: area.y + (area.height - height) / 2, width, height }
+}

@@ -1,0 +1,254 @@
+//! Merges a session's subscriptions, service requests and connection events into one stream.
+
+use hubbub_console::exit::{Exit, Failure};
+use futures::StreamExt;
+use hubbub_client::{
+    Client, Delivery, Event, Events, Gap, IncomingRequest, Message, Notice, Requests, Subscription,
+};
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::names::Pattern;
+use serde_json::value::RawValue;
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+
+/// Maximum number of requests awaiting `/respond`. Beyond it, the oldest is dropped and its caller
+/// receives an error.
+const MAX_OPEN_REQUESTS: usize = 1_000;
+/// Maximum number of consecutive messages read from one subscription before polling the next.
+const MAX_BURST: usize = 256;
+
+/// An item yielded by the [`Inbox`].
+#[derive(Debug)]
+pub enum Incoming {
+    /// A channel message, yielded once even if several subscriptions match it.
+    Message(Message),
+    /// Messages of a channel were lost.
+    Gap(Gap),
+    /// A connection event or direct message.
+    Event(Event),
+    /// A request to a service that this session provides.
+    Request(ServiceRequest),
+    /// The hub rejected a resubscription after a reconnect.
+    Unsubscribed(Pattern),
+    /// The connection is permanently closed. Always the last item.
+    Closed,
+}
+
+/// The displayable fields of an incoming request.
+#[derive(Debug)]
+pub struct ServiceRequest {
+    /// The ID to pass to `/respond`.
+    pub request_id: String,
+    pub service: String,
+    /// The caller's name.
+    pub from: String,
+    /// The request payload.
+    pub data: Box<RawValue>,
+}
+
+/// A merged stream of everything that a session receives.
+pub struct Inbox {
+    events: Events,
+    subscriptions: Vec<JoinedPattern>,
+    /// The index of the subscription being read, and the number of consecutive messages read from
+    /// it.
+    round_robin: (usize, usize),
+    services: Vec<(String, Requests)>,
+    requests: VecDeque<IncomingRequest>,
+    /// A `Reconnected` event that is deferred until the replayed messages have been yielded, and
+    /// the number of subscriptions still replaying.
+    pending_reconnect: Option<(Event, usize)>,
+    closed: bool,
+    /// The hub's error, if it was the most recent event. Reported as the reason if the connection
+    /// closes next.
+    last_error: Option<String>,
+}
+
+struct JoinedPattern {
+    pattern: Pattern,
+    subscription: Subscription,
+}
+
+impl Inbox {
+    pub fn new(client: &Client) -> Self {
+        Inbox {
+            events: client.events(),
+            subscriptions: Vec::new(),
+            round_robin: (0, 0),
+            services: Vec::new(),
+            requests: VecDeque::new(),
+            pending_reconnect: None,
+            closed: false,
+            last_error: None,
+        }
+    }
+
+    /// Returns `true` if the connection is permanently closed.
+    pub fn is_closed(&self) -> bool {
+        self.closed
+    }
+
+    /// Returns the error to report once the connection has closed.
+    pub fn close_error(&self) -> Failure {
+        let reason = self.last_error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+        Failure::new(Exit::NoConnection, format!("connection closed{reason}"))
+    }
+
+    /// Returns `true` if the session is subscribed to exactly this pattern.
+    pub fn is_joined(&self, pattern: &str) -> bool {
+        self.joined().any(|joined| joined.as_str() == pattern)
+    }
+
+    /// Returns the subscribed patterns, oldest first.
+    pub fn joined(&self) -> impl DoubleEndedIterator<Item = &Pattern> {
+        self.subscriptions.iter().map(|joined| &joined.pattern)
+    }
+
+    /// Adds a subscription.
+    pub fn join(&mut self, pattern: Pattern, subscription: Subscription) {
+        self.subscriptions.push(JoinedPattern { pattern, subscription });
+    }
+
+    /// Removes a subscription.
+    pub fn leave(&mut self, pattern: &Pattern) -> Option<Subscription> {
+        let index = self.subscriptions.iter().position(|joined| joined.pattern == *pattern)?;
+        Some(self.subscriptions.remove(index).subscription)
+    }
+
+    /// Adds a service.
+    pub fn serve(&mut self, service: String, requests: Requests) {
+        self.services.push((service, requests));
+    }
+
+    /// Removes a service.
+    pub fn unserve(&mut self, service: &str) -> Option<Requests> {
+        let index = self.services.iter().position(|(name, _)| name == service)?;
+        Some(self.services.remove(index).1)
+    }
+
+    /// Removes and returns an unanswered request.
+    pub fn take_request(&mut self, request_id: &str) -> Option<IncomingRequest> {
+        let index = self.requests.iter().position(|request| request.request_id == request_id)?;
+        self.requests.remove(index)
+    }
+
+    /// Waits for the next item. Stays pending forever after yielding [`Incoming::Closed`].
+    pub async fn next(&mut self) -> Incoming {
+        poll_fn(|cx| self.poll(cx)).await
+    }
+
+    /// Polls for the next item.
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Incoming> {
+        if self.closed {
+            return Poll::Pending;
+        }
+
+        // `Closed` is yielded only after all buffered messages and requests.
+        let event = if self.pending_reconnect.is_none() { self.events.poll_next_unpin(cx) } else { Poll::Pending };
+        let closed = matches!(event, Poll::Ready(None));
+        match event {
+            Poll::Ready(Some(event @ Event::Reconnected { .. })) => {
+                self.pending_reconnect = Some((event, self.subscriptions.len()))
+            }
+            Poll::Ready(Some(event)) => {
+                self.last_error = match &event {
+                    Event::Rejected(error) => Some(escape_text(&error.to_string())),
+                    _ => None,
+                };
+                if let Event::Notice(Notice { channel: Some(channel), .. }) = &event {
+                    // The notice itself gives the user the reason.
+                    self.subscriptions.retain(|joined| joined.pattern.as_str() != channel);
+                }
+                if let Event::Notice(Notice { service: Some(service), .. }) = &event {
+                    self.unserve(service);
+                }
+                return Poll::Ready(Incoming::Event(event));
+            }
+            Poll::Ready(None) | Poll::Pending => {}
+        }
+
+        if let Poll::Ready(summary) = self.poll_services(cx) {
+            return Poll::Ready(Incoming::Request(summary));
+        }
+        if let Poll::Ready(incoming) = self.poll_subscriptions(cx, closed) {
+            return Poll::Ready(incoming);
+        }
+        if let Some((event, _)) = self.pending_reconnect.take() {
+            return Poll::Ready(Incoming::Event(event));
+        }
+
+        self.closed = closed;
+        if closed { Poll::Ready(Incoming::Closed) } else { Poll::Pending }
+    }
+
+    fn poll_services(&mut self, cx: &mut Context<'_>) -> Poll<ServiceRequest> {
+        for (_, requests) in &mut self.services {
+            if let Poll::Ready(Some(request)) = requests.poll_next_unpin(cx) {
+                let summary = ServiceRequest {
+                    request_id: request.request_id.clone(),
+                    service: request.service.clone(),
+                    from: request.from.clone(),
+                    data: request.data.clone(),
+                };
+                self.requests.push_back(request);
+                if self.requests.len() > MAX_OPEN_REQUESTS {
+                    self.requests.pop_front();
+                }
+                return Poll::Ready(summary);
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Polls the subscriptions round-robin, reading up to [`MAX_BURST`] messages from each.
+    fn poll_subscriptions(&mut self, cx: &mut Context<'_>, closed: bool) -> Poll<Incoming> {
+        let mut idle = 0;
+        while idle < self.subscriptions.len() {
+            let (index, burst) = (self.round_robin.0 % self.subscriptions.len(), self.round_robin.1);
+            match self.subscriptions[index].subscription.poll_next_unpin(cx) {
+                Poll::Ready(Some(delivery)) => {
+                    idle = 0;
+                    self.round_robin = if burst + 1 < MAX_BURST { (index, burst + 1) } else { (index + 1, 0) };
+                    if let Some(incoming) = self.filter_delivery(index, delivery) {
+                        return Poll::Ready(incoming);
+                    }
+                }
+                Poll::Ready(None) if !closed => {
+                    return Poll::Ready(Incoming::Unsubscribed(self.subscriptions.remove(index).pattern));
+                }
+                Poll::Ready(None) | Poll::Pending => {
+                    idle += 1;
+                    self.round_robin = (index + 1, 0);
+                }
+            }
+        }
+        Poll::Pending
+    }
+
+    /// Returns `false` if the first subscription that matches `channel` is not the one at `index`.
+    fn is_first_match(&self, index: usize, channel: &str) -> bool {
+        self.joined().position(|pattern| pattern.matches(channel)).is_none_or(|first| first == index)
+    }
+
+    fn filter_delivery(&mut self, index: usize, delivery: Delivery) -> Option<Incoming> {
+        match delivery {
+            // The library delivers a message to every matching subscription, so drop the
+            // duplicates. Gaps are treated likewise, unless they summarize several channels.
+            Delivery::Message(message) => {
+                self.is_first_match(index, &message.channel).then_some(Incoming::Message(message))
+            }
+            Delivery::Gap(gap) => self.is_first_match(index, &gap.channel).then_some(Incoming::Gap(gap)),
+            // Already reported by the event stream.
+            Delivery::Disconnected => None,
+            Delivery::Reconnected => {
+                let (event, remaining) = self.pending_reconnect.take()?;
+                if remaining > 1 {
+                    self.pending_reconnect = Some((event, remaining - 1));
+                    return None;
+                }
+                Some(Incoming::Event(event))
+            }
+        }
+    }
+}

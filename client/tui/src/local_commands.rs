@@ -1,0 +1,109 @@
+//! The table of commands that the terminal implements itself. Parsing, help and completion are
+//! derived from it.
+
+use crate::full::input::completion::ArgType;
+
+/// Identifies a [`LocalCommand`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LocalOp {
+    /// Sends an IRC-style action.
+    Me,
+    /// Starts a direct conversation.
+    Query,
+    /// Switches to a conversation.
+    Go,
+    /// Toggles muting.
+    Mute,
+    /// Sets or clears the away status.
+    Away,
+    /// Clears the scrollback.
+    Clear,
+    /// Searches the scrollback.
+    Search,
+    /// Shows the key bindings.
+    Keys,
+}
+
+/// The specification of a local command.
+#[derive(Debug)]
+pub struct LocalCommand {
+    pub op: LocalOp,
+    pub name: &'static str,
+    pub aliases: &'static [&'static str],
+    /// The argument synopsis, without the command name.
+    pub usage: &'static str,
+    /// One line of help.
+    pub about: &'static str,
+    /// The argument types, for completion.
+    pub arg_types: &'static [ArgType],
+    pub full_screen_only: bool,
+}
+
+const fn row(
+    op: LocalOp,
+    name: &'static str,
+    aliases: &'static [&'static str],
+    usage: &'static str,
+    about: &'static str,
+    arg_types: &'static [ArgType],
+    full_screen_only: bool,
+) -> LocalCommand {
+    LocalCommand { op, name, aliases, usage, about, arg_types, full_screen_only }
+}
+
+#[rustfmt::skip]
+pub const LOCAL_COMMANDS: &[LocalCommand] = &[
+    row(LocalOp::Me, "me", &["action"], "TEXT…", "send an action: /me waves", &[ArgType::Text], false),
+    row(LocalOp::Query, "query", &["dm"], "NAME [TEXT…]", "start a direct conversation", &[ArgType::User, ArgType::Text], false),
+    row(LocalOp::Go, "go", &["window", "buffer"], "NAME", "switch to a conversation", &[ArgType::Channel], true),
+    row(LocalOp::Mute, "mute", &["unmute"], "[NAME]", "mute or unmute a conversation", &[ArgType::Channel], true),
+    row(LocalOp::Away, "away", &["back"], "[TEXT…]", "set an away message until your next key press; shown in /whois and to users who message you", &[ArgType::Text], true),
+    row(LocalOp::Clear, "clear", &[], "", "clear this conversation", &[], true),
+    row(LocalOp::Search, "search", &["find"], "TEXT…", "search this conversation", &[], true),
+    row(LocalOp::Keys, "keys", &["bindings"], "", "show the key bindings", &[], true),
+];
+
+impl LocalCommand {
+    /// Looks up a command by name or alias, ignoring ASCII case.
+    pub fn find(word: &str) -> Option<&'static LocalCommand> {
+        let matches_word = |name: &&str| name.eq_ignore_ascii_case(word);
+        LOCAL_COMMANDS.iter().find(|local| matches_word(&local.name) || local.aliases.iter().any(matches_word))
+    }
+
+    /// Returns `true` if the command has a required argument.
+    pub fn requires_args(&self) -> bool {
+        self.usage.starts_with(|c: char| c.is_ascii_uppercase())
+    }
+
+    /// Returns the name followed by the argument synopsis.
+    pub fn usage_line(&self) -> String {
+        format!("{} {}", self.name, self.usage).trim_end().to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::check_guide_section;
+    use super::*;
+    use hubbub_shared::protocol::command::CommandSpec;
+
+    #[test]
+    fn guide_lists_every_command() {
+        let row = |local: &LocalCommand| {
+            let aliases: Vec<String> = local.aliases.iter().map(|alias| format!("`/{alias}`")).collect();
+            format!("| `/{}` | {} | {} |\n", local.usage_line(), aliases.join(", "), local.about)
+        };
+        let rows: String = LOCAL_COMMANDS.iter().map(row).collect();
+        check_guide_section("commands", format!("| Command | Aliases | Description |\n|---|---|---|\n{rows}").trim_end());
+    }
+
+    #[test]
+    fn local_commands_do_not_shadow_hub_commands() {
+        for local in LOCAL_COMMANDS {
+            for name in std::iter::once(&local.name).chain(local.aliases) {
+                assert!(CommandSpec::find(name).is_none(), "{name} shadows a hub command");
+                assert_eq!(LocalCommand::find(&name.to_uppercase()).map(|l| l.op), Some(local.op));
+            }
+        }
+    }
+}

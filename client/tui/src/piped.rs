@@ -1,0 +1,103 @@
+//! The non-interactive front end, which executes commands from standard input sequentially, one per
+//! line.
+//!
+//! Replies and messages go to standard output and errors to standard error. The exit code is the
+//! most severe one of any line.
+
+use crate::parser::InputMode;
+use crate::session::{Outcome, Session, Execution};
+use hubbub_console::connect::Globals;
+use hubbub_console::connect::OnDisconnect;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::input;
+use hubbub_console::output::{print_error, Output};
+use futures::future::LocalBoxFuture;
+use futures::FutureExt;
+
+/// Executes commands from standard input until end of file or `quit`.
+pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
+    let client = globals.connect(OnDisconnect::Exit).await?;
+    let out = Output::new();
+    let session = Session::new(client, globals, InputMode::Script, out.style);
+    let mut script = Script { session, out, worst_exit: Exit::Success };
+    if !join.is_empty() {
+        let join_future = script.session.join(join);
+        script.execute(join_future).await?;
+    }
+    script.run().await?;
+    script.session.close().await;
+    Ok(script.worst_exit)
+}
+
+struct Script {
+    session: Session,
+    out: Output,
+    worst_exit: Exit,
+}
+
+impl Script {
+    async fn run(&mut self) -> Result<(), Failure> {
+        let input = input::stdin_lines();
+        loop {
+            let batch = futures::select_biased! {
+                batch = input.recv().fuse() => batch,
+                output = self.session.next_lines().fuse() => {
+                    self.print(&output)?;
+                    continue;
+                }
+            };
+            let Ok(batch) = batch else { break };
+            for line in batch? {
+                match self.session.start(&line) {
+                    Execution::Quit => return self.finish().await,
+                    Execution::Exclusive(future) | Execution::Concurrent(future) => self.execute(future).await?,
+                }
+            }
+        }
+        self.finish().await
+    }
+
+    /// Drives a command to completion, printing incoming messages in the meantime.
+    async fn execute(&mut self, mut future: LocalBoxFuture<'static, Outcome>) -> Result<(), Failure> {
+        let mut outcome = loop {
+            futures::select_biased! {
+                outcome = (&mut future).fuse() => break outcome,
+                output = self.session.next_lines().fuse() => self.print(&output)?,
+            }
+        };
+
+        self.session.apply(&mut outcome);
+        self.worst_exit = self.worst_exit.max(outcome.exit());
+        self.out.bytes(&outcome.lines)?;
+        self.out.flush()?;
+        for failure in &outcome.failures {
+            print_error(&failure.message);
+        }
+        Ok(())
+    }
+
+    /// Waits for the hub to process all commands, then prints the remaining messages.
+    async fn finish(&mut self) -> Result<(), Failure> {
+        match self.session.flush().await {
+            // The script requested the drain, so a closed connection is expected.
+            Err(_) if self.session.is_draining() => {}
+            result => result?,
+        }
+        loop {
+            let output = self.session.ready_lines();
+            if output.is_empty() {
+                return Ok(());
+            }
+            self.print(&output)?;
+        }
+    }
+
+    fn print(&mut self, output: &[u8]) -> Result<(), Failure> {
+        self.out.bytes(output)?;
+        self.out.flush()?;
+        if self.session.inbox.is_closed() && !self.session.is_draining() {
+            return Err(self.session.inbox.close_error());
+        }
+        Ok(())
+    }
+}

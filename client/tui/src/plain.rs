@@ -1,0 +1,174 @@
+//! The line-based interactive front end: a prompt at the bottom, with incoming messages printed
+//! above it.
+//!
+//! The client library reads the socket on its own task, so neither a slow terminal nor a slow
+//! command makes this client a slow consumer.
+
+use crate::history::{contains_secret, History};
+use crate::parser::{needs_password_prompt, InputMode};
+use crate::session::{Outcome, Session, Execution, IDLE_TIMEOUT};
+use hubbub_console::connect::Globals;
+use hubbub_console::connect::OnDisconnect;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::prompt;
+use hubbub_console::style::Style;
+use async_signal::{Signal, Signals};
+use futures::future::LocalBoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+use hubbub_shared::encoding::escape::escape_text;
+use rustyline_async::{Readline, ReadlineError, ReadlineEvent, SharedWriter};
+use std::collections::VecDeque;
+use std::io::{ErrorKind, Write};
+use std::time::{Duration, Instant};
+
+/// Number of messages buffered while the terminal lags: ten times the library's default.
+const QUEUE_CAPACITY: usize = 1_000_000;
+
+/// A second Ctrl-C within this interval quits.
+const DOUBLE_INTERRUPT_WINDOW: Duration = Duration::from_secs(2);
+
+/// A command in flight. The flag in its output is `true` if it was exclusive.
+type CommandFuture = LocalBoxFuture<'static, (bool, Outcome)>;
+
+/// Runs until the user quits.
+pub async fn run(globals: &Globals, join: &[String]) -> Result<Exit, Failure> {
+    let configure = |options: hubbub_client::Options| options.direct_messages(true).queue_capacity(QUEUE_CAPACITY).idle_timeout(IDLE_TIMEOUT);
+    let client = globals.connect_with(OnDisconnect::Reconnect, configure).await?;
+    let server = client.server_info();
+    let style = Style::detect(&std::io::stdout());
+    let mut session = Session::new(client, globals, InputMode::Interactive, style);
+    let mut signals = Signals::new([Signal::Term, Signal::Hup])
+        .map_err(|e| Failure::usage(format!("cannot install signal handlers: {e}")))?
+        .fuse();
+
+    let (mut history, saved_lines) = History::open();
+    let mut prompt = session.prompt();
+    let (mut readline, mut printer) = open_editor(&prompt, saved_lines)?;
+    let greeting = format!("* {} {}; /help for commands, Ctrl-D to quit", server.server, server.version);
+    printer.print_line(&style.dim(&escape_text(&greeting)));
+
+    let mut lines: VecDeque<String> = VecDeque::new();
+    let mut in_flight: FuturesUnordered<CommandFuture> = FuturesUnordered::new();
+    let mut exclusive = !join.is_empty();
+    if exclusive {
+        in_flight.push(session.join(join).map(|outcome| (true, outcome)).boxed_local());
+    }
+    let mut interrupted_at: Option<Instant> = None;
+    let mut pending_login: Option<String> = None;
+    let exit = 'main: loop {
+        if let Some(name) = pending_login.take() {
+            // Close the line editor, which would echo the password.
+            let entries: Vec<String> = readline.get_history_entries().iter().cloned().collect();
+            let _ = readline.flush();
+            drop(readline);
+            let password = prompt::read_secret(&format!("Password for {}", escape_text(&name)));
+            (readline, printer) = open_editor(&prompt, entries)?;
+            if let Ok(password) = password {
+                lines.push_back(format!("/login {name} {password}"));
+            }
+        }
+
+        while !exclusive {
+            let Some(line) = lines.pop_front() else { break };
+            match session.start(&line) {
+                Execution::Quit => break 'main Exit::Success,
+                Execution::Concurrent(future) => in_flight.push(future.map(|outcome| (false, outcome)).boxed_local()),
+                Execution::Exclusive(future) => {
+                    exclusive = true;
+                    in_flight.push(future.map(|outcome| (true, outcome)).boxed_local());
+                }
+            }
+        }
+
+        if session.inbox.is_closed() {
+            printer.print_line(&style.error(&session.inbox.close_error().message));
+            break Exit::NoConnection;
+        }
+
+        let new_prompt = session.prompt();
+        if new_prompt != prompt {
+            readline.update_prompt(&new_prompt).map_err(terminal_error)?;
+            prompt = new_prompt;
+        }
+
+        futures::select_biased! {
+            _ = signals.next() => break Exit::Success,
+            key = readline.readline().fuse() => match key {
+                Ok(ReadlineEvent::Line(line)) => {
+                    interrupted_at = None;
+                    if !contains_secret(&line) {
+                        readline.add_history_entry(line.clone());
+                    }
+                    history.add(&line);
+                    pending_login = needs_password_prompt(&line).map(str::to_owned);
+                    if pending_login.is_none() {
+                        lines.push_back(line);
+                    }
+                }
+                Ok(ReadlineEvent::Interrupted) if interrupted_at.is_none_or(|at| at.elapsed() >= DOUBLE_INTERRUPT_WINDOW) => {
+                    interrupted_at = Some(Instant::now());
+                    printer.print_line(&style.dim("* press Ctrl-C again to quit"));
+                }
+                Ok(ReadlineEvent::Interrupted | ReadlineEvent::Eof) => break Exit::Success,
+                Err(e) => return Err(terminal_error(e)),
+            },
+            (was_exclusive, mut outcome) = in_flight.select_next_some() => {
+                exclusive &= !was_exclusive;
+                session.apply(&mut outcome);
+                printer.print_outcome(&outcome, style);
+            }
+            batch = session.next_lines().fuse() => printer.print(&batch),
+        }
+    };
+
+    let _ = readline.flush();
+    drop(readline);
+    session.close().await;
+    Ok(exit)
+}
+
+/// Opens the line editor with the given history entries.
+fn open_editor(prompt: &str, entries: Vec<String>) -> Result<(Readline, Printer), Failure> {
+    let (mut readline, writer) = Readline::new(prompt.to_owned()).map_err(terminal_error)?;
+    readline.set_history_entries(entries);
+    // Erase a line on Ctrl-C, but leave a submitted line visible, because the hub's echo is
+    // suppressed.
+    readline.should_print_line_on(true, false);
+    Ok((readline, Printer { writer }))
+}
+
+fn terminal_error(error: ReadlineError) -> Failure {
+    Failure::usage(format!("terminal error: {error}"))
+}
+
+/// Prints output above the prompt.
+struct Printer {
+    writer: SharedWriter,
+}
+
+impl Printer {
+    /// Prints complete lines in a single write, so that the prompt is redrawn only once.
+    fn print(&mut self, lines: &[u8]) {
+        if lines.is_empty() {
+            return;
+        }
+        match self.writer.write_all(lines) {
+            // The writer has buffered the bytes and emits them with the next write.
+            Err(e) if e.kind() == ErrorKind::WouldBlock => {}
+            // Any other error means that the editor was dropped, so the main loop is ending.
+            _ => {}
+        }
+    }
+
+    fn print_line(&mut self, text: &str) {
+        self.print(format!("{text}\n").as_bytes());
+    }
+
+    fn print_outcome(&mut self, outcome: &Outcome, style: Style) {
+        self.print(&outcome.lines);
+        for failure in &outcome.failures {
+            self.print_line(&style.error(&format!("error {}", failure.message)));
+        }
+    }
+}

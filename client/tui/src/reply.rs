@@ -1,0 +1,157 @@
+//! Renders JSON replies as the hub's text encoding would.
+
+use crate::parser::HubCommand;
+use hubbub_client::reply::{Done, HelpReply, PublishedReply, Reply};
+use hubbub_shared::protocol::command::{Op, Encodings, CommandSpec};
+use hubbub_shared::encoding::text;
+use serde_json::value::RawValue;
+
+/// Appends the text form of `raw`, the reply to `command`.
+pub fn push_reply(command: &HubCommand, raw: &RawValue, out: &mut Vec<u8>) -> Result<(), serde_json::Error> {
+    if command.op == Op::Publish {
+        let published: PublishedReply = serde_json::from_str(raw.get())?;
+        text::push_published(command.text("channel").trim_start_matches('#'), published.subscribers, out);
+    } else {
+        text::push_ok(&parse_reply(command, raw)?, out);
+    }
+    Ok(())
+}
+
+/// Appends an `ok` line for a command that was handled locally.
+pub fn push_done(summary: impl Into<String>, out: &mut Vec<u8>) {
+    text::push_ok(&Reply::Done(Done { summary: summary.into() }), out);
+}
+
+fn parse_reply(command: &HubCommand, raw: &RawValue) -> Result<Reply, serde_json::Error> {
+    let raw = raw.get();
+    let done = |summary: String| Ok(Reply::Done(Done { summary }));
+    Ok(match command.op {
+        Op::Help => Reply::Help(without_json_only(serde_json::from_str(raw)?)),
+        Op::Name => Reply::Name(serde_json::from_str(raw)?),
+        Op::Whoami | Op::Whois => Reply::Whoami(serde_json::from_str(raw)?),
+        Op::Ip => Reply::Ip(serde_json::from_str(raw)?),
+        Op::Connected => Reply::Connected(serde_json::from_str(raw)?),
+        Op::Clients | Op::Who => Reply::Clients(serde_json::from_str(raw)?),
+        Op::Servers => Reply::Servers(serde_json::from_str(raw)?),
+        Op::Channels => Reply::Channels(serde_json::from_str(raw)?),
+        Op::History => Reply::History(serde_json::from_str(raw)?),
+        Op::Import => Reply::Import(serde_json::from_str(raw)?),
+        Op::Schedule => Reply::Schedule(serde_json::from_str(raw)?),
+        Op::Schedules => Reply::Schedules(serde_json::from_str(raw)?),
+        Op::Services => Reply::Services(serde_json::from_str(raw)?),
+        Op::Groups => Reply::Groups(serde_json::from_str(raw)?),
+        Op::Reverse | Op::Welcome => match serde_json::from_str::<hubbub_client::reply::TextReply>(raw)? {
+            reply if command.op == Op::Welcome && reply.text.is_empty() => return done("no welcome is set".into()),
+            reply => Reply::Text(reply),
+        },
+        Op::Group if raw.contains("\"retried\"") => Reply::Retry(serde_json::from_str(raw)?),
+        Op::Token if raw.contains("\"token\"") => Reply::Token(serde_json::from_str(raw)?),
+        Op::Access if raw.contains("\"allowed\"") => Reply::Decision(serde_json::from_str(raw)?),
+        Op::Access => Reply::Access(serde_json::from_str(raw)?),
+        Op::Retained => Reply::Retained(serde_json::from_str(raw)?),
+        Op::Unretain => return done(format!("deleted the retained message of {}", command.text("channel"))),
+        Op::Sessions => Reply::Sessions(serde_json::from_str(raw)?),
+        Op::Discard => return done(format!("discarded session {}", command.text("session_id"))),
+        Op::Ping => Reply::Pong(serde_json::from_str(raw)?),
+        Op::Stats => Reply::Stats(serde_json::from_str(raw)?),
+        // The JSON form of these three replies omits the subject, so copy it from the command.
+        Op::Topic => {
+            let mut reply: hubbub_client::reply::TopicReply = serde_json::from_str(raw)?;
+            reply.channel = command.text("channel").to_owned();
+            Reply::Topic(reply)
+        }
+        Op::Msg => {
+            let mut reply: hubbub_client::reply::MsgReply = serde_json::from_str(raw)?;
+            reply.to = command.text("to").to_owned();
+            Reply::Msg(reply)
+        }
+        Op::Request => {
+            let mut reply: hubbub_client::reply::RequestReply = serde_json::from_str(raw)?;
+            reply.service = command.text("service").to_owned();
+            Reply::Request(reply)
+        }
+        Op::Create => return done(format!("created {}", command.text("channel"))),
+        Op::Delete => return done(format!("deleted {}", command.text("channel"))),
+        Op::Cancel => return done(format!("cancelled {}{}", command.text("schedule_id"), command.text("key"))),
+        Op::Group
+        | Op::Account
+        | Op::Password
+        | Op::Token
+        | Op::Allow
+        | Op::Deny
+        | Op::Kick
+        | Op::Ban
+        | Op::Unban => return done(format!("{}: done", command.name)),
+        Op::Drain | Op::Shutdown => return done("draining".into()),
+        // These commands either have an empty reply or never reach this function.
+        Op::Hello
+        | Op::Login
+        | Op::Publish
+        | Op::Subscribe
+        | Op::Unsubscribe
+        | Op::Serve
+        | Op::Unserve
+        | Op::Respond
+        | Op::Ack
+        | Op::Nack
+        | Op::Working
+        | Op::Quiet
+        | Op::Close => return done(String::new()),
+    })
+}
+
+/// Removes the JSON-only commands, which cannot be typed, from a command list.
+pub fn without_json_only(mut help: HelpReply) -> HelpReply {
+    if help.commands.len() > 1 {
+        let json_only = |name: &str| CommandSpec::find(name).is_some_and(|spec| spec.encodings == Encodings::JsonOnly);
+        help.commands.retain(|row| !json_only(&row.name));
+    }
+    help
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use crate::parser::{parse_line, Action, ParseContext, InputMode};
+    use super::*;
+
+    fn render(line: &str, ok: &str) -> String {
+        let Action::Forward(command) =
+            parse_line(line, ParseContext { target: None, mode: InputMode::Interactive, joined: &[] }).unwrap()
+        else {
+            panic!("{line}")
+        };
+        let mut out = Vec::new();
+        push_reply(&command, &RawValue::from_string(ok.to_owned()).unwrap(), &mut out).unwrap();
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn replies_match_text_encoding() {
+        assert_eq!(
+            render("/pub ops hi", r#"{"origin":"a-1","seq":4,"subscribers":3}"#),
+            "ok published ops to 3\n"
+        );
+        assert_eq!(render("/msg bob hi", r#"{"delivered_to":["x"]}"#), "ok sent to bob\n");
+        assert_eq!(render("/request up x", r#"{"data":"a\u001bb"}"#), "ok up: a\\x1bb\n");
+        assert_eq!(
+            render("/topic ops", r#"{"topic":"builds","set_by":"bob","set_at":"T"}"#),
+            "ok topic of ops: builds (set by bob)\n"
+        );
+        assert_eq!(render("/create ops", "{}"), "ok created ops\n");
+        assert_eq!(render("/reverse abc", r#"{"text":"cba"}"#), "ok cba\n");
+        assert_eq!(render("/clients", r#"{"clients":[]}"#), "ok 0 clients\n");
+    }
+
+    #[test]
+    fn help_omits_json_only_commands() {
+        let row =
+            |name| format!(r#"{{"name":"{name}","aliases":[],"usage":"","about":"does it","arguments":[]}}"#);
+        let list = format!(r#"{{"commands":[{},{},{}]}}"#, row("hello"), row("ip"), row("later"));
+        let help = render("/help", &list);
+        assert!(
+            help.contains("  ip ") && help.contains("  later ") && help.ends_with("ok 2 commands\n"),
+            "{help}"
+        );
+    }
+}

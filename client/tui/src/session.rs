@@ -1,0 +1,550 @@
+//! The connection state and command execution shared by all front ends.
+//!
+//! A session does not access the terminal. It returns its output as bytes.
+
+use crate::inbox::{Incoming, Inbox};
+use crate::parser::{last_channel, parse_line, send_action, Action, HubCommand, ParseContext, InputMode, Target};
+use crate::local_commands::{LocalCommand, LOCAL_COMMANDS};
+use crate::reply::{push_done, push_reply, without_json_only};
+use crate::format::push_incoming;
+use hubbub_console::connect::Globals;
+use hubbub_console::exit::{Exit, Failure};
+use hubbub_console::output::{push_json, OutputFormat};
+use hubbub_console::style::Style;
+use futures::future::LocalBoxFuture;
+use futures::{FutureExt, TryFutureExt};
+use hubbub_client::{Client, Error, Event, ProtocolError, Requests, Subscription};
+use hubbub_shared::protocol::command::Op;
+use hubbub_shared::encoding::escape::escape_text;
+use hubbub_shared::encoding::text;
+use hubbub_shared::encoding::text::quoted_list;
+use hubbub_shared::protocol::limits::DEFAULT_REQUEST_TIMEOUT;
+use hubbub_shared::names::Pattern;
+use hubbub_shared::protocol::error::Code;
+use serde_json::json;
+use serde_json::value::RawValue;
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+/// Usage notes appended to the hub's command list.
+const HELP: &str = "\
+* commands start with /; other lines are sent to the channel or user shown in the prompt
+* /join CHANNEL and /query NAME change the recipient, // escapes a leading slash, Ctrl-D quits
+";
+/// Usage notes for the full-screen interface. They are part of the `ok` line, which it displays
+/// first.
+const FULL_SCREEN_HELP: &str =
+    "commands start with /, other lines are sent to the current conversation, // escapes a leading slash, F1 shows the key bindings";
+
+/// Size limit of one batch of output: a few screens, so that writing it does not delay key presses.
+const MAX_BATCH_BYTES: usize = 64 << 10;
+
+/// Inactivity after which an interactive connection is considered dead. Users should notice an
+/// outage within 15 s, and a busy hub still answers a ping sooner.
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// A connection to the hub with its subscriptions and current target.
+pub struct Session {
+    client: Client,
+    globals: Globals,
+    mode: InputMode,
+    format: OutputFormat,
+    style: Style,
+    full_screen: bool,
+    pub inbox: Inbox,
+    target: Option<Target>,
+    quiet: bool,
+    draining: bool,
+    /// Patterns for which the subscription was denied. They are retried after a login.
+    denied: Vec<Pattern>,
+}
+
+/// The result of executing a line.
+#[derive(Default)]
+pub struct Outcome {
+    /// Output to display.
+    pub lines: Vec<u8>,
+    /// Errors to display.
+    pub failures: Vec<Failure>,
+    /// The recipient and text of a sent direct message, which the hub does not echo.
+    pub sent_direct: Option<(String, String)>,
+    /// The user whose conversation was closed.
+    pub closed_direct: Option<String>,
+    changes: Vec<Change>,
+}
+
+/// A state change that [`Session::apply`] performs once a command has completed.
+enum Change {
+    Denied(Pattern),
+    Joined(Pattern, Subscription),
+    Serving(String, Requests),
+    Draining,
+}
+
+/// A started command.
+pub enum Execution {
+    /// Later lines must wait for this future.
+    Exclusive(LocalBoxFuture<'static, Outcome>),
+    /// Later lines may run concurrently with this future.
+    Concurrent(LocalBoxFuture<'static, Outcome>),
+    Quit,
+}
+
+impl Session {
+    pub fn new(client: Client, globals: &Globals, mode: InputMode, style: Style) -> Self {
+        let format = globals.output_format(false);
+        Session {
+            inbox: Inbox::new(&client),
+            client,
+            globals: globals.clone(),
+            mode,
+            format,
+            style,
+            full_screen: false,
+            target: None,
+            quiet: false,
+            draining: false,
+            denied: Vec::new(),
+        }
+    }
+
+    /// Creates a session for the full-screen interface.
+    pub fn new_full_screen(client: Client, globals: &Globals) -> Self {
+        let session = Session::new(client, globals, InputMode::Interactive, Style::PLAIN);
+        Session { full_screen: true, format: OutputFormat::Human, ..session }
+    }
+
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Returns the prompt, such as `bob@ops> ` or `bob to eve> `.
+    pub fn prompt(&self) -> String {
+        let name = escape_text(&display_name(&self.client.name(), self.client.account().as_deref()));
+        match &self.target {
+            Some(Target::Channel(channel)) => format!("{name}@{channel}> "),
+            Some(Target::User(user)) => format!("{name} to {}> ", escape_text(user)),
+            None => format!("{name}> "),
+        }
+    }
+
+    /// Returns the recipient of lines that are not commands.
+    pub fn target(&self) -> Option<&Target> {
+        self.target.as_ref()
+    }
+
+    pub fn set_target(&mut self, target: Option<Target>) {
+        self.target = target;
+    }
+
+    /// Returns `true` if this session has requested a drain or shutdown.
+    pub fn is_draining(&self) -> bool {
+        self.draining
+    }
+
+    /// Returns `true` if successful publishes are confirmed. Interactive users already see what
+    /// they typed.
+    fn confirms_publishes(&self) -> bool {
+        self.mode == InputMode::Script && !self.quiet
+    }
+
+    /// Parses `line` and starts executing it.
+    pub fn start(&mut self, line: &str) -> Execution {
+        let joined: Vec<String> = self.inbox.joined().map(Pattern::to_string).collect();
+        let context = ParseContext { target: self.target.as_ref(), mode: self.mode, joined: &joined };
+        match parse_line(line, context) {
+            Ok(Action::Quit) => Execution::Quit,
+            Ok(Action::Forward(command)) if command.op == Op::Request => Execution::Concurrent(self.forward(command)),
+            Ok(action) => Execution::Exclusive(self.perform(action)),
+            Err(error) => Execution::Exclusive(rejected(error)),
+        }
+    }
+
+    /// Starts subscribing to `channels`.
+    pub fn join(&mut self, channels: &[String]) -> LocalBoxFuture<'static, Outcome> {
+        match channels.iter().map(|c| Pattern::parse(c)).collect() {
+            Ok(patterns) => self.perform(Action::Join { patterns, group: None }),
+            Err(error) => rejected(error),
+        }
+    }
+
+    fn perform(&mut self, action: Action) -> LocalBoxFuture<'static, Outcome> {
+        match action {
+            Action::Empty | Action::Quit => async { Outcome::default() }.boxed_local(),
+            Action::Publish { channel, text } => self.publish(channel, text),
+            Action::Join { patterns, group } => self.subscribe(patterns, group),
+            Action::Part { patterns } => self.unsubscribe(patterns),
+            Action::Serve { service, about } => {
+                let client = self.client.clone();
+                let lines = self.ok_line(format!("serving {service}; reply with /respond REQUEST_ID TEXT"));
+                catch_errors(async move {
+                    let requests = client.serve(&service, &about).await?;
+                    let changes = vec![Change::Serving(service, requests)];
+                    Ok(Outcome { lines, changes, ..Outcome::default() })
+                })
+            }
+            Action::Unserve { service } => {
+                let Some(requests) = self.inbox.unserve(&service) else {
+                    let message = format!("this session does not serve {service}");
+                    return rejected(ProtocolError::new(Code::NoSuchService, message));
+                };
+                let lines = self.ok_line(format!("no longer serving {service}"));
+                catch_errors(requests.unserve().map_ok(|()| Outcome { lines, ..Outcome::default() }))
+            }
+            Action::Respond { request_id, text } => {
+                let Some(request) = self.inbox.take_request(&request_id) else {
+                    let message = format!("no pending request with ID {request_id}");
+                    return rejected(ProtocolError::bad_argument(message));
+                };
+                let lines = self.ok_line(format!("responded to {request_id}"));
+                catch_errors(request.respond(text).map_ok(|()| Outcome { lines, ..Outcome::default() }))
+            }
+            Action::Quiet(quiet) => {
+                self.quiet = quiet;
+                let lines = self.ok_line(format!("quiet {}", if quiet { "on" } else { "off" }));
+                async { Outcome { lines, ..Outcome::default() } }.boxed_local()
+            }
+            Action::SwitchTarget { target, text } => {
+                let action = text.map(|text| send_action(&target, &text));
+                self.target = Some(target);
+                match action {
+                    Some(Ok(action)) => self.perform(action),
+                    Some(Err(error)) => rejected(error),
+                    None => async { Outcome::default() }.boxed_local(),
+                }
+            }
+            Action::CloseDirect { user } => {
+                self.target = None;
+                self.ensure_target();
+                let lines = self.ok_line(format!("closed conversation with {user}"));
+                async { Outcome { lines, closed_direct: Some(user), ..Outcome::default() } }.boxed_local()
+            }
+            Action::Local(op, _) => {
+                let row = LOCAL_COMMANDS.iter().find(|row| row.op == op);
+                let usage = row.map(LocalCommand::usage_line).unwrap_or_default();
+                let message = format!("/{usage} requires the full-screen interface: start hubbub without --plain");
+                rejected(ProtocolError::new(Code::BadCommand, message))
+            }
+            Action::Forward(command) if command.op == Op::Login => self.log_in(&command),
+            Action::Forward(command) => self.forward(command),
+        }
+    }
+
+    /// Logs in, then retries the subscriptions that were denied.
+    fn log_in(&mut self, command: &HubCommand) -> LocalBoxFuture<'static, Outcome> {
+        let (token, password) = (command.text("token").to_owned(), command.text("password").to_owned());
+        if token.is_empty() {
+            return rejected(ProtocolError::bad_argument(
+                "usage: /login NAME (you will be prompted for the password)",
+            ));
+        }
+        let (client, format, denied) = (self.client.clone(), self.format, self.denied.clone());
+        let resubscribe = if denied.is_empty() { None } else { Some(self.subscribe(denied, None)) };
+        catch_errors(async move {
+            match password.as_str() {
+                "" => client.login_with_token(&token).await?,
+                password => client.login(&token, password).await?,
+            }
+            let summary = client
+                .account()
+                .map_or("logged in as operator".to_owned(), |name| format!("logged in as {name}"));
+            let mut outcome = match resubscribe {
+                Some(resubscribe) => resubscribe.await,
+                None => Outcome::default(),
+            };
+            outcome.lines.splice(..0, ok_line(format, summary));
+            Ok(outcome)
+        })
+    }
+
+    fn publish(&self, channel: String, text: String) -> LocalBoxFuture<'static, Outcome> {
+        let (client, confirm, format) = (self.client.clone(), self.confirms_publishes(), self.format);
+        catch_errors(async move {
+            let reply = client.publish(&channel, text).await?;
+            let mut lines = Vec::new();
+            match format {
+                _ if !confirm => {}
+                OutputFormat::Json => lines.extend_from_slice(format!("{}\n", json!(reply)).as_bytes()),
+                _ => text::push_published(&channel, reply.subscribers, &mut lines),
+            }
+            Ok(Outcome { lines, ..Outcome::default() })
+        })
+    }
+
+    fn subscribe(
+        &mut self,
+        patterns: Vec<Pattern>,
+        group: Option<String>,
+    ) -> LocalBoxFuture<'static, Outcome> {
+        if let Some(channel) = last_channel(&patterns) {
+            self.target = Some(Target::Channel(channel.as_str().to_owned()));
+        }
+        let new: Vec<Pattern> =
+            patterns.iter().filter(|p| !self.inbox.is_joined(p.as_str())).cloned().collect();
+        let (client, format) = (self.client.clone(), self.format);
+        async move {
+            let mut outcome = Outcome::default();
+            let mut joined: Vec<&str> = patterns.iter().map(Pattern::as_str).collect();
+            // Subscribe to each pattern separately, so that it can be unsubscribed separately.
+            for pattern in new {
+                let single = [pattern.as_str()];
+                let subscribed = match &group {
+                    Some(group) => client.subscribe_group(group, single).await,
+                    None => client.subscribe(single).await,
+                };
+                match subscribed {
+                    Ok(subscription) => outcome.changes.push(Change::Joined(pattern, subscription)),
+                    Err(e) => {
+                        joined.retain(|p| *p != pattern.as_str());
+                        let is_denied = matches!(&e, Error::Rejected(error) if error.code == Code::NotAllowed);
+                        outcome.failures.push(to_failure(e));
+                        if is_denied {
+                            outcome.changes.push(Change::Denied(pattern));
+                        }
+                    }
+                }
+            }
+            if !joined.is_empty() {
+                outcome.lines = match format {
+                    OutputFormat::Json => format!("{}\n", json!({ "channels": joined })).into_bytes(),
+                    _ => ok_line(format, format!("subscribed to {}", quoted_list(&joined))),
+                };
+            }
+            outcome
+        }
+        .boxed_local()
+    }
+
+    fn unsubscribe(&mut self, patterns: Vec<Pattern>) -> LocalBoxFuture<'static, Outcome> {
+        let (mut removed, mut failures) = (Vec::new(), Vec::new());
+        for pattern in patterns {
+            match self.inbox.leave(&pattern) {
+                Some(subscription) => removed.push((pattern, subscription)),
+                None => {
+                    let message = format!("not subscribed to {pattern}");
+                    failures.push(ProtocolError::new(Code::NotSubscribed, message).into());
+                }
+            }
+        }
+        self.ensure_target();
+        let format = self.format;
+        async move {
+            let mut outcome = Outcome { failures, ..Outcome::default() };
+            let mut names = Vec::new();
+            for (pattern, subscription) in removed {
+                match subscription.unsubscribe().await {
+                    Ok(()) => names.push(pattern.to_string()),
+                    Err(e) => outcome.failures.push(e.into()),
+                }
+            }
+            if !names.is_empty() {
+                outcome.lines = ok_line(format, format!("unsubscribed from {}", quoted_list(&names)));
+            }
+            outcome
+        }
+        .boxed_local()
+    }
+
+    fn forward(&self, command: HubCommand) -> LocalBoxFuture<'static, Outcome> {
+        let client = self.client.clone();
+        let globals = self.globals.clone();
+        let format = self.format;
+        let silent = self.quiet && command.op == Op::Publish;
+        let is_interactive = self.mode == InputMode::Interactive;
+        let full_screen = self.full_screen;
+
+        // Without an account, log in with the operator token if it is available on this machine.
+        // Otherwise, let the hub reject the command.
+        let needs_token = command.requires_operator && self.client.account().is_none();
+        let token = needs_token.then(|| globals.operator_token(&self.client).ok().flatten()).flatten();
+
+        catch_errors(async move {
+            let mut outcome = Outcome::default();
+            if let Some(token) = token {
+                let _: Box<RawValue> = client.command("login", json!({ "token": token })).await?;
+            }
+
+            let reply: Box<RawValue> = match command.op {
+                Op::Request => {
+                    let timeout = globals.timeout.unwrap_or(DEFAULT_REQUEST_TIMEOUT);
+                    let data = command.text("data");
+                    let response = client.request_timeout(command.text("service"), data, timeout).await?;
+                    let reply = RawValue::from_string(format!("{{\"data\":{}}}", response.get()));
+                    reply.map_err(|e| Error::BadReply(e.to_string()))?
+                }
+                _ => client.command(command.name, &command.args).await?,
+            };
+
+            if command.op == Op::Msg {
+                outcome.sent_direct = Some((command.text("to").to_owned(), command.text("data").to_owned()));
+            }
+            match format {
+                // The full-screen interface displays a direct message in its conversation instead.
+                _ if silent || (full_screen && command.op == Op::Msg) => {}
+                OutputFormat::Json => {
+                    push_json(reply.get(), &mut outcome.lines);
+                    outcome.lines.push(b'\n');
+                }
+                _ if full_screen && command.op == Op::Help && command.args.is_empty() => {
+                    push_full_screen_help(&reply, &mut outcome.lines).map_err(|e| Error::BadReply(e.to_string()))?;
+                }
+                _ => {
+                    let result = push_reply(&command, &reply, &mut outcome.lines);
+                    result.map_err(|e| Error::BadReply(e.to_string()))?;
+                    if is_interactive && command.op == Op::Help && command.args.is_empty() {
+                        push_help(&mut outcome.lines);
+                    }
+                }
+            }
+
+            if matches!(command.op, Op::Drain | Op::Shutdown) {
+                outcome.changes.push(Change::Draining);
+            }
+            Ok(outcome)
+        })
+    }
+
+    /// Applies the state changes in `outcome`. The caller displays its `lines` and `failures`.
+    pub fn apply(&mut self, outcome: &mut Outcome) {
+        for change in outcome.changes.drain(..) {
+            match change {
+                Change::Joined(pattern, subscription) => {
+                    self.denied.retain(|denied| *denied != pattern);
+                    self.inbox.join(pattern, subscription);
+                }
+                Change::Denied(pattern) if self.denied.contains(&pattern) => {}
+                Change::Denied(pattern) => self.denied.push(pattern),
+                Change::Serving(service, requests) => self.inbox.serve(service, requests),
+                Change::Draining => self.draining = true,
+            }
+        }
+        self.ensure_target();
+    }
+
+    /// Falls back to the most recently joined channel if the target is unset or no longer joined.
+    fn ensure_target(&mut self) {
+        let is_valid = match &self.target {
+            Some(Target::Channel(name)) => self.inbox.is_joined(name),
+            Some(Target::User(_)) => true,
+            None => false,
+        };
+        if !is_valid {
+            let newest = self.inbox.joined().rev().find_map(Pattern::to_channel);
+            self.target = newest.map(|channel| Target::Channel(channel.as_str().to_owned()));
+        }
+    }
+
+    /// Waits for incoming items and returns them formatted, up to about [`MAX_BATCH_BYTES`]. Stays
+    /// pending forever after reporting that the connection has closed.
+    pub async fn next_lines(&mut self) -> Vec<u8> {
+        poll_fn(|cx| self.poll_lines(cx)).await
+    }
+
+    /// Like [`Self::next_lines`], but returns immediately.
+    pub fn ready_lines(&mut self) -> Vec<u8> {
+        self.next_lines().now_or_never().unwrap_or_default()
+    }
+
+    fn poll_lines(&mut self, cx: &mut Context<'_>) -> Poll<Vec<u8>> {
+        let (mut out, mut closed) = (Vec::new(), false);
+        let identity = (self.mode == InputMode::Interactive).then(|| self.client.server_info());
+        while out.len() < MAX_BATCH_BYTES {
+            let Poll::Ready(incoming) = self.inbox.poll(cx) else { break };
+            closed = closed || matches!(incoming, Incoming::Closed);
+            if matches!(incoming, Incoming::Unsubscribed(_) | Incoming::Event(Event::Notice(_))) {
+                // The target channel may have been unsubscribed.
+                self.ensure_target();
+            }
+            match (&incoming, &identity) {
+                // Suppress the echo of the user's own messages. The hub must still send them,
+                // because the library uses them to detect gaps.
+                (Incoming::Message(m), Some(identity)) if m.from == identity.name && m.origin == identity.origin => {}
+                _ => push_incoming(&incoming, self.format, self.style, &mut out),
+            }
+        }
+        if out.is_empty() && !closed { Poll::Pending } else { Poll::Ready(out) }
+    }
+
+    fn ok_line(&self, summary: String) -> Vec<u8> {
+        ok_line(self.format, summary)
+    }
+
+    /// Waits until the hub has processed all previous commands, and their echoes have arrived.
+    pub async fn flush(&self) -> Result<(), Failure> {
+        Ok(self.client.flush().await?)
+    }
+
+    /// Closes the connection gracefully.
+    pub async fn close(self) {
+        let _ = self.client.close().await;
+    }
+}
+
+impl Outcome {
+    /// Returns the most severe exit code among the failures.
+    pub fn exit(&self) -> Exit {
+        self.failures.iter().map(|failure| failure.exit).max().unwrap_or(Exit::Success)
+    }
+}
+
+/// Appends the usage notes and the local commands to the hub's command list.
+fn push_help(lines: &mut Vec<u8>) {
+    lines.extend_from_slice(HELP.as_bytes());
+    for local in LOCAL_COMMANDS.iter().filter(|local| !local.full_screen_only) {
+        lines.extend_from_slice(format!("* /{}: {}\n", local.usage_line(), local.about).as_bytes());
+    }
+}
+
+/// Appends all hub and local commands unwrapped, because the full-screen interface wraps them
+/// itself.
+fn push_full_screen_help(reply: &RawValue, lines: &mut Vec<u8>) -> serde_json::Result<()> {
+    let hub_commands = without_json_only(serde_json::from_str(reply.get())?).commands;
+    let hub_commands = hub_commands.iter().map(|row| (format!("{} {}", row.name, row.usage), row.about.as_str()));
+    let commands: Vec<_> = hub_commands.chain(LOCAL_COMMANDS.iter().map(|local| (local.usage_line(), local.about))).collect();
+    for (usage, about) in &commands {
+        lines.extend_from_slice(format!("  {}: {about}\n", usage.trim_end()).as_bytes());
+    }
+    lines.extend_from_slice(format!("ok {} commands; {FULL_SCREEN_HELP}\n", commands.len()).as_bytes());
+    Ok(())
+}
+
+fn ok_line(format: OutputFormat, summary: String) -> Vec<u8> {
+    let mut lines = Vec::new();
+    match format {
+        OutputFormat::Json => lines.extend_from_slice(b"{}\n"),
+        _ => push_done(summary, &mut lines),
+    }
+    lines
+}
+
+/// Returns `name`, followed by the account in parentheses if it differs.
+pub fn display_name(name: &str, account: Option<&str>) -> String {
+    match account.filter(|account| !account.eq_ignore_ascii_case(name)) {
+        Some(account) => format!("{name} ({account})"),
+        None => name.to_owned(),
+    }
+}
+
+/// Converts `error`, adding a `/login` hint if it asks the user to log in.
+fn to_failure(error: Error) -> Failure {
+    let mut failure = Failure::from(error);
+    if failure.message.starts_with("not-allowed: ") && failure.message.ends_with("log in first") {
+        failure.message += ": /login NAME";
+    }
+    failure
+}
+
+fn rejected(error: ProtocolError) -> LocalBoxFuture<'static, Outcome> {
+    async { Outcome { failures: vec![error.into()], ..Outcome::default() } }.boxed_local()
+}
+
+fn catch_errors(
+    future: impl std::future::Future<Output = Result<Outcome, Error>> + 'static,
+) -> LocalBoxFuture<'static, Outcome> {
+    future
+        .map(|outcome| {
+            outcome.unwrap_or_else(|e| Outcome { failures: vec![to_failure(e)], ..Outcome::default() })
+        })
+        .boxed_local()
+}

@@ -1,0 +1,338 @@
+//! Test fixtures: an in-process server, a TCP relay for injecting faults, and a scripted mock
+//! server.
+
+#![allow(clippy::unwrap_used)]
+
+use async_std::net::{TcpListener, TcpStream};
+use async_std::task::{self, JoinHandle};
+use futures::{AsyncReadExt, AsyncWriteExt};
+use hubbub_client::Client;
+use hubbub_hub::{
+    AccountId, TurnContext, Credential, CloseReason, Item, Now, Principal, Publisher, DeliveryScope, MessageBatch, Audience,
+};
+use hubbub_server::auth::records::{Account, Changes, Role, Token, Version};
+use hubbub_server::auth::{token_id_and_hash, new_token, AccessControl};
+use hubbub_server::cluster::membership::State;
+use hubbub_server::cluster::server_manager::MemberStatus;
+use hubbub_server::cluster::{Load, Member, ServerManager};
+use hubbub_server::config::WebConfig;
+use hubbub_server::net::{listener::Listener, writer::Writer};
+use hubbub_server::operations::Server;
+use hubbub_server::protocols;
+use hubbub_server::services::Services;
+use hubbub_shared::encoding::Payload;
+use hubbub_shared::protocol::limits::Limits;
+use hubbub_shared::message::id::MessageId;
+use std::future::{pending, Future};
+use std::time::Duration;
+use std::net::Shutdown;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use uuid::Uuid;
+
+const TEST_TIMEOUT: Duration = Duration::from_secs(90);
+/// A reply to `hello` for mock servers.
+pub const HELLO: &str = concat!(
+    r#"{"re":0,"ok":{"client_id":"c","name":"alice","server":"odd","origin":"odd-1","version":"9","limits":{}}}"#,
+    "\n"
+);
+
+/// Runs an async test, panicking if it exceeds [`TEST_TIMEOUT`].
+pub fn run(test: impl Future<Output = ()>) {
+    async_std::task::block_on(async_std::future::timeout(TEST_TIMEOUT, test)).expect("the test timed out");
+}
+
+/// An in-process server on a free port, without a database, signal handlers or peer links.
+pub struct Hub {
+    addr: String,
+    pub server: Arc<Server>,
+    writer: Arc<Writer>,
+    accept_task: Option<JoinHandle<()>>,
+}
+
+impl Hub {
+    pub fn start(name: &str) -> Hub {
+        Hub::with_limits(name, Limits::default())
+    }
+
+    pub fn with_limits(name: &str, limits: Limits) -> Hub {
+        let services = Arc::<Services>::default();
+        let cluster = Arc::new(ServerManager::new(
+            name,
+            Uuid::now_v7(),
+            Now::read(),
+            services.clone(),
+            AccessControl::allow_all().into(),
+        ));
+        let hub =
+            hubbub_hub::Hub::new(name, &cluster.origin, limits, vec![services.clone(), cluster.clone()]);
+        let writer = Writer::start(Arc::new(hub));
+        let server = Arc::new(Server::new(writer.hub.clone(), services, cluster, None));
+        let listener = Listener::bind(hubbub_testkit::port::reserve()).unwrap();
+        let addr = listener.local_addr().unwrap();
+        server.cluster.set_addrs(addr, None);
+        let port = Arc::new(protocols::Protocols::new(&server, &WebConfig::default(), Path::new("")).client_port());
+        let accept_task = Some(task::spawn(listener.run(port, writer.clone())));
+        Hub { addr: addr.to_string(), server, writer, accept_task }
+    }
+
+    pub fn addr(&self) -> &str {
+        &self.addr
+    }
+
+    /// Runs `f` in a new turn and flushes the outboxes that it fills.
+    fn with_turn<T>(&self, f: impl FnOnce(&hubbub_hub::Hub, &mut TurnContext) -> T) -> T {
+        let mut turn = TurnContext::new(Now::read());
+        let result = f(&self.server.hub, &mut turn);
+        let _ = self.writer.submit(turn);
+        result
+    }
+
+    /// Publishes a message as the server itself and returns its sequence number.
+    pub fn publish(&self, channel: &str, json: &str) -> u64 {
+        self.with_turn(|hub, turn| {
+            let channel = hub.channels.open(channel, turn.now).unwrap();
+            let items = [Item::new(Payload::Json(json))];
+            hub.publish(&channel, &Publisher::named("hub", DeliveryScope::Server), &items, turn).unwrap().first_seq
+        })
+    }
+
+    /// Delivers a message as if it came from a peer. Skipping sequence numbers simulates loss.
+    pub fn deliver(&self, origin: &str, first_seq: u64, channel: &str, json: &str) {
+        self.with_turn(|hub, turn| {
+            let (at, items) = (turn.timestamp, [Item::new(Payload::Json(json))]);
+            let first_id = MessageId { server: 7, ..hub.channels.history.next_id(turn.now.unix_ms, 1) };
+            let messages = MessageBatch {
+                channel,
+                origin,
+                from: "hub",
+                at: &at,
+                first_seq,
+                first_id,
+                items: &items,
+                idempotency_keys: &[],
+                previous_position: 0,
+            };
+            hub.channels.deliver(&messages, Audience { ungrouped: true, groups: &[] }, turn).unwrap();
+        });
+    }
+
+    /// Sets the cluster members, as gossip would.
+    ///
+    /// This server has not measured its own load and therefore counts as full, so it redirects
+    /// clients to the peers that have capacity, in the given order.
+    pub fn set_peers(&self, addrs: &[&str], max_clients: u32) {
+        let peer_status = |(n, addr): (usize, &&str)| MemberStatus {
+            member: Member {
+                id: Uuid::now_v7(),
+                generation: 0,
+                name: format!("server{n}"),
+                pid: 1,
+                client_addr: addr.parse().unwrap(),
+                peer_addr: ([127, 0, 0, 1], 1).into(),
+                version: "1".into(),
+            },
+            state: State::Alive,
+            load: Load { clients: 10 * n as u32, max_clients, ..Load::default() },
+            updated: Now::read(),
+        };
+        self.server.cluster.set_members(addrs.iter().enumerate().map(peer_status).collect());
+    }
+
+    /// Updates the ACL cache as a commit does, and re-authorizes all clients.
+    fn change_acl(&self, change: impl FnOnce(&mut Changes)) {
+        let mut changes = Changes::default();
+        change(&mut changes);
+        self.server.access.apply(Version::default(), changes);
+        self.with_turn(|hub, turn| {
+            hub.clients.all().iter().for_each(|client| self.server.enforce_acl(client, turn));
+        });
+    }
+
+    pub fn set_rule(&self, principal: &str, subject: &str, access: hubbub_shared::protocol::access::Access) {
+        let key = (principal.to_owned(), subject.parse().unwrap());
+        self.change_acl(|changes| changes.rules.extend([(key, Some(access))]));
+    }
+
+    pub fn delete_token(&self, id: &str) {
+        self.change_acl(|changes| changes.tokens.extend([(id.to_owned(), None)]));
+    }
+
+    /// Adds an account and returns a token for it.
+    pub fn add_account(&self, name: &str) -> String {
+        let account = Account {
+            name: name.to_owned(),
+            role: Role::User,
+            password: None,
+            serial: 0,
+            password_version: 0,
+            name_reused_ms: None,
+            created_ms: 0,
+        };
+        let secret = new_token().unwrap();
+        let (id, hash) = token_id_and_hash(&secret);
+        let token = Token {
+            account: name.to_owned(),
+            hash,
+            label: String::new(),
+            expires_ms: None,
+            restrictions: None,
+            serial: 0,
+            issued_by: None,
+            logged_out: false,
+            created_ms: 0,
+        };
+        self.change_acl(|changes| {
+            changes.names.insert(name.to_owned(), None);
+            changes.accounts.insert(name.to_owned(), Some(account));
+            changes.tokens.insert(id, Some(token));
+        });
+        secret
+    }
+
+    /// Redirects all clients to the peers.
+    pub fn drain(&self) {
+        self.with_turn(|_, turn| self.server.drain_clients(false, turn));
+    }
+
+    /// Closes a client's connection without a closing event.
+    pub fn drop_connection(&self, name: &str) {
+        self.with_turn(|hub, turn| hub.close(&hub.clients.find(name)[0], CloseReason::ByClient("cut"), turn));
+    }
+
+    /// Assigns a connected client to an account.
+    pub fn log_in(&self, client: &Client, account: &str) {
+        let id = client.client_id();
+        let client = self.server.hub.clients.all().into_iter().find(|candidate| candidate.id.to_string() == id);
+        let account = AccountId { name: account.into(), serial: 0 };
+        let login = self.server.access.login(Principal::Account(account, Credential::External));
+        client.unwrap().set_login(Arc::new(login));
+    }
+
+    /// Closes all connections without a closing event.
+    pub fn drop_connections(&self) {
+        self.with_turn(|hub, turn| {
+            hub.clients.all().iter().for_each(|client| hub.close(client, CloseReason::ByClient("cut"), turn));
+        });
+    }
+
+    /// Simulates a killed process by closing the listener and all connections.
+    pub async fn kill(&mut self) {
+        if let Some(accept_task) = self.accept_task.take() {
+            accept_task.cancel().await;
+        }
+        self.drop_connections();
+    }
+
+    /// Returns the total number of connections accepted so far.
+    pub fn total_connections(&self) -> u64 {
+        self.server.hub.counters.clients_total.get()
+    }
+
+    /// Returns the patterns that the client named `name` is subscribed to.
+    pub fn subscriptions(&self, name: &str) -> Vec<String> {
+        let clients = self.server.hub.clients.find(name);
+        let subscriptions = clients.iter().flat_map(|client| client.subscriptions());
+        subscriptions.map(|subscription| subscription.pattern.to_string()).collect()
+    }
+
+    /// Returns `true` if a client provides `service`.
+    pub fn has_provider(&self, service: &str) -> bool {
+        self.server.services.local_offer(service).is_some()
+    }
+}
+
+/// A TCP proxy between clients and a hub, for injecting network faults.
+pub struct Relay {
+    addr: String,
+    target: Arc<Mutex<Option<String>>>,
+    is_one_shot: Arc<AtomicBool>,
+    is_frozen: Arc<AtomicBool>,
+}
+
+impl Relay {
+    pub async fn to(hub: &Hub) -> Relay {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // Advertise the relay's address, so that clients do not bypass it when they reconnect.
+        hub.server.cluster.set_addrs(listener.local_addr().unwrap(), None);
+        let addr = listener.local_addr().unwrap().to_string();
+        let relay =
+            Relay { addr, target: Arc::default(), is_one_shot: Arc::default(), is_frozen: Arc::default() };
+        relay.set_target(Some(&hub.addr));
+        let (target, is_frozen) = (relay.target.clone(), relay.is_frozen.clone());
+        let is_one_shot = relay.is_one_shot.clone();
+        task::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                let addr = if is_one_shot.swap(false, Ordering::Relaxed) {
+                    target.lock().unwrap().take()
+                } else {
+                    target.lock().unwrap().clone()
+                };
+                let Some(addr) = addr else { continue };
+                let Ok(hub) = TcpStream::connect(addr).await else { continue };
+                task::spawn(forward(client.clone(), hub.clone(), is_frozen.clone()));
+                task::spawn(forward(hub, client, is_frozen.clone()));
+            }
+        });
+        relay
+    }
+
+    pub fn addr(&self) -> &str {
+        &self.addr
+    }
+
+    /// Sets where new connections are forwarded. With `None`, they are closed immediately.
+    pub fn set_target(&self, addr: Option<&str>) {
+        *self.target.lock().unwrap() = addr.map(str::to_owned);
+    }
+
+    /// Forwards the next connection, and closes later ones until [`Relay::set_target`] is called.
+    pub fn forward_once(&self) {
+        self.is_one_shot.store(true, Ordering::Relaxed);
+    }
+
+    /// Stops forwarding data, including the end of the stream.
+    pub fn freeze(&self) {
+        self.is_frozen.store(true, Ordering::Relaxed);
+    }
+}
+
+async fn forward(mut from: TcpStream, mut to: TcpStream, is_frozen: Arc<AtomicBool>) {
+    let mut buf = vec![0; 64 << 10];
+    loop {
+        let count = from.read(&mut buf).await.unwrap_or(0);
+        if is_frozen.load(Ordering::Relaxed) {
+            pending::<()>().await;
+        }
+        if count == 0 || to.write_all(&buf[..count]).await.is_err() {
+            let _ = to.shutdown(Shutdown::Write);
+            return;
+        }
+    }
+}
+
+/// Starts a mock server that writes the next of `responses` after each read from a client.
+///
+/// Returns its address and a transcript of all received data, to which `gone` is appended when a
+/// client disconnects.
+pub async fn mock_server(responses: &[&str]) -> (String, Arc<Mutex<String>>) {
+    let responses: Vec<String> = responses.iter().map(|text| (*text).to_owned()).collect();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (addr, transcript) = (listener.local_addr().unwrap().to_string(), Arc::<Mutex<String>>::default());
+    let log = transcript.clone();
+    task::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let (mut responses, log) = (responses.clone().into_iter(), log.clone());
+            task::spawn(async move {
+                let mut buf = vec![0; 64 << 10];
+                while let Ok(count @ 1..) = client.read(&mut buf).await {
+                    log.lock().unwrap().push_str(&String::from_utf8_lossy(&buf[..count]));
+                    let _ = client.write_all(responses.next().unwrap_or_default().as_bytes()).await;
+                }
+                log.lock().unwrap().push_str("gone");
+            });
+        }
+    });
+    (addr, transcript)
+}
